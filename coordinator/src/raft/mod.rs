@@ -266,7 +266,6 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
             at_ms: wall_ms(),
             cert_serial: certificate.to_owned(),
             request_digest,
-            format_version: grayfin_coordinator_core::FORMAT_VERSION,
             cmd,
         };
         let mut responses = self.commit(vec![stamped]).await?;

@@ -67,8 +67,8 @@ impl Applier<'_> {
     /// changed the state of a rollout. Observations are left out, or every host agent would write
     /// all the time.
     ///
-    /// A later build replays these commands, and must get the same hashes. So nothing is hashed
-    /// that a build serialises, and whatever counts in addition needs a new format.
+    /// A later build may apply the last of these commands, and should get the same hashes. So
+    /// nothing is hashed that a build serialises.
     pub(super) fn record_history(&mut self, command: &StampedCmd, response: &Response) {
         let has_effect = !matches!(response, Response::Refused { .. } | Response::Ignored { .. });
         let is_change = self.has_changed_rollout_state

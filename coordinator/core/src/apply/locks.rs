@@ -384,7 +384,7 @@ impl Applier<'_> {
             };
             self.emit(&decision.rollout, "coordinator", body);
         }
-        if decision.allowed && self.is_after_format_18() {
+        if decision.allowed {
             self.record_accepted_losses(&decision.rollout, &decision.host);
         }
         Response::Permit { allowed: decision.allowed, reasons: decision.reasons.clone() }

@@ -46,7 +46,7 @@ use grayfin_types::{
 
 pub use self::invariants::{ALL, Violation, check_invariants, check_transition};
 use crate::{
-    FORMAT_VERSION, Hasher,
+    Hasher,
     state::{
         CanaryPhase, HostRun, LockStage, OrderKind, State,
         commands::{Cmd, Response, StampedCmd},
@@ -70,7 +70,6 @@ pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> App
     run_applier(state, command.at_ms, hasher, |applier| {
         applier.cert_serial.clone_from(&command.cert_serial);
         applier.request_digest.clone_from(&command.request_digest);
-        applier.format_version = command.format_version;
         applier.convert_failures();
         let response = applier.dispatch(&command.cmd);
         applier.record_history(command, &response);
@@ -112,8 +111,6 @@ pub(crate) struct Applier<'a> {
     pub(crate) cert_serial: String,
     /// See [`StampedCmd::request_digest`].
     pub(crate) request_digest: String,
-    /// See [`StampedCmd::format_version`].
-    pub(crate) format_version: u8,
     hasher: Hasher<'a>,
     events: Vec<Event>,
     pub(crate) forgotten: Vec<RolloutId>,
@@ -127,7 +124,6 @@ impl<'a> Applier<'a> {
             at_ms,
             cert_serial: String::new(),
             request_digest: String::new(),
-            format_version: FORMAT_VERSION,
             hasher,
             events: Vec::new(),
             forgotten: Vec::new(),

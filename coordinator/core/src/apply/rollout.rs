@@ -705,11 +705,9 @@ impl Applier<'_> {
         token: Token,
         state: &SequenceState,
     ) {
-        let has_permit_retry = self.is_after_format_18();
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let is_aborting = rollout.state == RolloutState::Aborting;
-        let may_retry = has_permit_retry
-            && matches!(rollout.state, RolloutState::Running | RolloutState::Paused)
+        let may_retry = matches!(rollout.state, RolloutState::Running | RolloutState::Paused)
             && rollout.plan.kind().controls_nodes();
         let is_closing = self
             .state

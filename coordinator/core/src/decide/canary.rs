@@ -48,7 +48,6 @@ impl Applier<'_> {
     /// selects the idle rate, whereas `CanaryPhase::Idle` means that no writer runs.
     pub(crate) fn canary_start(&mut self, id: &RolloutId, host: &HostId, idle: bool) -> Response {
         let is_locked = self.state.lock_in_force(host).is_some();
-        let is_after_format_18 = self.is_after_format_18();
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -94,8 +93,7 @@ impl Applier<'_> {
             .hosts
             .iter()
             .all(|it| it.from.as_ref().is_some_and(DdbVersion::can_drop_during_writes));
-        let reset =
-            rollout.canary.epoch == 1 && !keeps_table && (is_drop_safe || !is_after_format_18);
+        let reset = rollout.canary.epoch == 1 && !keeps_table && is_drop_safe;
         let body = OrderBody::Canary(CanaryOrder { idle, reset, ..rollout.canary_writer() });
         registration.push_order(&rollout.cluster, Token(0), OrderKind::CanaryStart, id, body);
         self.emit_canary_event(id);

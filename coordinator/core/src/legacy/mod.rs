@@ -4,7 +4,6 @@ mod advice;
 mod evidence;
 mod failures;
 pub mod halt_cause;
-mod log;
 mod notifications;
 pub(crate) mod peers;
 pub(crate) mod state;

@@ -22,7 +22,6 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    FORMAT_VERSION,
     state::NodesByCluster,
     state::read_back::ReadBackPurpose,
     state::{
@@ -52,10 +51,6 @@ pub struct StampedCmd {
     /// log of earlier releases.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub request_digest: String,
-    /// The proposer's [`FORMAT_VERSION`]; 0 before 14. A command has the effect that it had in that
-    /// format.
-    #[serde(rename = "form", default, skip_serializing_if = "super::is_default")]
-    pub format_version: u8,
     /// The command.
     pub cmd: Cmd,
 }
@@ -63,13 +58,7 @@ pub struct StampedCmd {
 impl StampedCmd {
     /// Stamps a command that no person requested.
     pub const fn new(at_ms: u64, cmd: Cmd) -> Self {
-        Self {
-            at_ms,
-            cert_serial: String::new(),
-            request_digest: String::new(),
-            format_version: FORMAT_VERSION,
-            cmd,
-        }
+        Self { at_ms, cert_serial: String::new(), request_digest: String::new(), cmd }
     }
 }
 
@@ -413,8 +402,7 @@ kinds! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TurnChange {
-    /// The turn is tied to its tool from here on. The log of an older build lacks this command, and
-    /// so replays as it did there.
+    /// The turn is tied to its tool from here on.
     Track,
     /// Nobody waits for the turn, and its host is not lent yet.
     Withdraw,

@@ -264,9 +264,7 @@ impl Applier<'_> {
         memory.retain(|it| !record.memory.contains(it));
         record.memory.extend(memory);
 
-        if self.is_after_format_18()
-            && let Some(run) = self.run_mut(id, host)
-        {
+        if let Some(run) = self.run_mut(id, host) {
             run.has_failed = true;
         }
     }

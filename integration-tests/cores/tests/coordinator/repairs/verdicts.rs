@@ -10,7 +10,7 @@ fn codes(matches: impl Fn(Verdict) -> bool) -> String {
     Vec::from_iter(found.map(|code| format!("{code:?}"))).join(" ")
 }
 
-/// The log of an earlier release is applied with these columns. A change must depend on the command's format.
+/// `apply` reads these columns, so a change takes the next `FORMAT_VERSION`.
 #[test]
 fn the_verdicts_that_stored_commands_depend_on_are_pinned() {
     let recorded = |recording| codes(|it| it.is_recorded(recording));

@@ -203,22 +203,6 @@ fn ending_the_turn_of_a_dead_host_orders_nothing() {
     assert!(!world.state.hosts.get(&host(1)).unwrap().has_pending_orders());
 }
 
-/// A new coordinator may replay such a log, and must reach the state that the others have.
-#[test]
-fn in_the_log_of_an_older_build_a_reboot_still_ends_a_turn() {
-    let mut world = lent();
-    report(&mut world, SequenceState::Up);
-    assert_eq!(world.phase(1), HostPhase::Working { step: Step::Stop });
-    let mut older = World::new(3);
-    for stored in &world.stored {
-        let stamped: grayfin_coordinator_core::StampedCmd = serde_json::from_str(stored).unwrap();
-        if !matches!(stamped.cmd, Cmd::Turn { .. }) {
-            older.apply(stamped.cmd);
-        }
-    }
-    assert_eq!(older.phase(1), HostPhase::Recovering);
-}
-
 #[test]
 fn a_lock_that_was_just_closed_is_not_called_unknown() {
     let mut bench = GateFixture::new(3);
