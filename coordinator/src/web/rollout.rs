@@ -367,7 +367,7 @@ fn checks_section(
     let (pass, not_passing): (Vec<Check>, Vec<Check>) = lists::describe_checks(&findings)
         .into_iter()
         .partition(|it| it.result == CheckResult::Pass);
-    let is_recovering = rollout.halted.is_none()
+    let is_recovering = rollout.halt.reason.is_none()
         && rollout
             .current_host()
             .is_some_and(|run| run.phase() == grayfin_types::rollout::HostPhase::Recovering);

@@ -280,9 +280,7 @@ fn the_shipped_configuration_lists_every_key_with_its_default() {
     // What has its default is not always written.
     let all = Policy { stage_watch_ms: 0, slow_factor: 0, job_wait_ms: 0, ..Policy::default() };
     let all = toml::Value::try_from(all).unwrap();
-    // One that is read for old files' sake is not shown to anybody.
-    let all = keys(&all).into_iter().filter(|key| key != "late_stop_ms").collect();
-    assert_eq!(keys(&listed["policy"]), all);
+    assert_eq!(keys(&listed["policy"]), keys(&all));
     for key in ["package_dir", "join", "advertise", "[cluster.trade.policy]"] {
         assert!(text.contains(key), "{key}");
     }

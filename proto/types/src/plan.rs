@@ -80,20 +80,6 @@ pub struct AcceptedFinding {
     pub subject: String,
 }
 
-/// A time in which locks may be granted. No plan has any: windows belong to clusters
-/// ([`crate::windows`]).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Window {
-    /// IANA zone name.
-    pub zone: String,
-    /// Days, `mon` to `sun`; empty for all.
-    pub days: Vec<String>,
-    /// `HH:MM`.
-    pub from: String,
-    /// `HH:MM`; before `from` it means the next day.
-    pub to: String,
-}
-
 /// When the rollout pauses automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -304,11 +290,9 @@ pub struct Plan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edits: Option<EditPlan>,
     /// How long to wait, and for what.
+    #[serde(deserialize_with = "Policy::deserialize_stored")]
     pub policy: Policy,
     pub canary: CanarySpec,
-    /// Always empty; readers of older documents know the field.
-    #[serde(default)]
-    pub windows: Vec<Window>,
     /// When to pause automatically.
     pub pause_after: PauseAfter,
     /// The step after which there is no automatic rollback.
@@ -423,7 +407,6 @@ impl Plan {
             edits: None,
             policy: Policy::default(),
             canary: CanarySpec::Off,
-            windows: Vec::new(),
             pause_after: PauseAfter::Never,
             point_of_no_return: "start".to_owned(),
             turn: None,

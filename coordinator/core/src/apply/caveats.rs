@@ -6,19 +6,13 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId,
     caveats::{Caveats, ReplacedEdits},
     edited_files::EditPlan,
-    notifications::NotificationKind,
     plan::Plan,
-    reason::Reason,
     rollout::RolloutState,
     text::shell_quote,
 };
 
 use crate::{
-    apply::{
-        Applier,
-        notifications::{enqueue, rollout_notification},
-        windows::is_postponed,
-    },
+    apply::{Applier, windows::is_postponed},
     state::{
         HostRun, Rollout, State,
         commands::Response,
@@ -90,7 +84,7 @@ impl Applier<'_> {
     pub(super) fn accept_pending_losses(&mut self, id: &RolloutId) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let is_for_losses = |code| matches!(code, Code::MemoryLoss | Code::FeedStopped);
-        if rollout.halted.as_ref().is_some_and(|why| !is_for_losses(why.code)) {
+        if rollout.halt.reason.as_ref().is_some_and(|why| !is_for_losses(why.code)) {
             return;
         }
 

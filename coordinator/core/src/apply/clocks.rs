@@ -125,7 +125,7 @@ impl Applier<'_> {
         for id in unfinished_ids {
             let Some(rollout) = self.state.rollouts.get_mut(&id) else { continue };
             rollout.jumped_ms = rollout.jumped_ms.saturating_add(jump_since(rollout.started_ms));
-            rollout.waiting_since_ms.iter_mut().chain(&mut rollout.halted_ms).for_each(shift);
+            rollout.waiting_since_ms.iter_mut().chain(&mut rollout.halt.at_ms).for_each(shift);
             for run in &mut rollout.hosts {
                 let is_in_progress = run.started_ms.is_some() && run.ended_ms.is_none();
                 run.unmeasured |= jump_ms.is_none() && is_in_progress;

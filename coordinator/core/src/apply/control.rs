@@ -235,17 +235,15 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         // An operator accepts only what the halt was for. Exits during a halt with another cause
         // stay, and halt the rollout again.
-        if rollout.halted.as_ref().is_some_and(|why| why.code == Code::NodeExited) {
+        if rollout.halt.reason.as_ref().is_some_and(|why| why.code == Code::NodeExited) {
             rollout.exits.clear();
         }
-        if rollout.halted.as_ref().is_some_and(|why| why.code == Code::OldNodeFails) {
+        if rollout.halt.reason.as_ref().is_some_and(|why| why.code == Code::OldNodeFails) {
             let old_nodes = rollout.probes_after.iter().flat_map(|probes| &probes.old);
             let failing = old_nodes.filter(|(_, probes)| probes.failing().is_some());
             rollout.accepted_old_nodes.extend(failing.map(|(alias, _)| alias.clone()));
         }
 
-        // An earlier release recorded a loss only in the checks, which are cleared below.
-        rollout.loss = rollout.data_loss();
         rollout.canary.refused.clear();
         // Rows may have been lost during the pause or halt, so they are read back again (S11).
         rollout.canary.checks.clear();

@@ -17,7 +17,6 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
-    legacy,
     state::read_back::ReadBackPurpose,
     state::{
         CanaryRun, HostRun, OrderKind, ReadBackRound, Rollout, State,
@@ -96,7 +95,7 @@ pub fn unverified(rollout: &Rollout) -> Option<Reason> {
 
 /// What a finished rollout leaves for an operator, the gravest first.
 pub(crate) fn open_findings(rollout: &Rollout) -> Vec<Reason> {
-    let findings = unacknowledged(rollout).into_iter().chain(rollout.halted.clone());
+    let findings = unacknowledged(rollout).into_iter().chain(rollout.halt.reason.clone());
     findings.chain(unverified(rollout)).collect()
 }
 
@@ -129,7 +128,7 @@ pub fn acknowledge_command(id: &RolloutId) -> String {
 
 /// Describes the rows that a finished rollout lost, unless an operator has acknowledged the loss.
 pub fn unacknowledged(rollout: &Rollout) -> Option<Reason> {
-    let loss = rollout.data_loss().filter(|loss| loss.acknowledged.is_none())?;
+    let loss = rollout.loss.as_ref().filter(|loss| loss.acknowledged.is_none())?;
     rollout.state.is_final().then(|| {
         Reason::new(
             Code::LossUnacknowledged,
@@ -197,7 +196,7 @@ pub(crate) fn missing_rows(Rollout { cluster, canary, .. }: &Rollout) -> Reason 
 /// Describes the rows that a rollout has lost, also after a later read-back has replaced its
 /// results.
 pub(crate) fn lost_rows(rollout: &Rollout) -> Option<Reason> {
-    let DataLoss { rows, examples, .. } = rollout.data_loss()?;
+    let DataLoss { rows, examples, .. } = rollout.loss.clone()?;
     let evidence = format!("{} acknowledged row(s) are missing: {}", rows, examples.join(", "));
     Some(Reason::new(Code::CanaryLoss, "canary", evidence, ""))
 }
@@ -224,11 +223,6 @@ pub fn blocking_losses<'a>(
 ) -> impl Iterator<Item = Reason> {
     let rollouts = state.rollouts.values().filter(move |rollout| rollout.cluster == *cluster);
     rollouts.filter_map(unacknowledged)
-}
-
-/// Whether a host is on the new version, but its check has failed.
-pub(crate) fn has_failed_check(rollout: &Rollout, run: &HostRun) -> bool {
-    run.has_failed_check() || legacy::state::lost_rows_after(rollout, run)
 }
 
 impl Applier<'_> {
@@ -269,7 +263,7 @@ impl Applier<'_> {
         if let Some(rows) = &mut rollout.unverified {
             rows.acknowledged.clone_from(&acknowledged);
         }
-        rollout.loss = rollout.data_loss().map(|loss| DataLoss { acknowledged, ..loss });
+        rollout.loss = rollout.loss.take().map(|loss| DataLoss { acknowledged, ..loss });
 
         // A finished rollout may have read-backs pending only while its rows are unverified (I4).
         for host in &rollout.canary.wrote {

@@ -3,8 +3,6 @@
 //! The host stays disturbed (S1). Its agent has a mark of that, and promises nothing; the record
 //! here follows that mark.
 
-use std::collections::BTreeSet;
-
 use grayfin_types::{
     ClusterId, Code, HostId, RolloutId, Token,
     host_sequence::{LeaveDownStatus, LeftDown, SequenceState},
@@ -275,7 +273,6 @@ impl Applier<'_> {
             node: None,
             evidence: truncate_foreign(message).into_owned(),
             cause: FailureCause::of(*code),
-            other_codes: BTreeSet::new(),
             spares_host: false,
         };
 

@@ -358,7 +358,7 @@ impl Applier<'_> {
             ),
         );
         if let Some(rollout) = self.state.rollouts.get_mut(id) {
-            rollout.halted = Some(why);
+            rollout.halt.reason = Some(why);
         }
         self.set_state(id, RolloutState::Failed);
         Response::Done

@@ -1,7 +1,7 @@
 //! The one entry point for changes of the state: deterministic and total.
 //!
 //! Each transition is a method of `Applier`. Most are in this module. The others stand beside their
-//! subject, in `decide`, `fleet`, `packages` and `legacy`.
+//! subject, in `decide`, `fleet` and `packages`.
 //!
 //! No command is assumed to be applicable: it may have been decided on an older state, or be a
 //! duplicate. A command that no longer applies gets [`Response::Ignored`] and changes nothing.
@@ -70,7 +70,6 @@ pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> App
     run_applier(state, command.at_ms, hasher, |applier| {
         applier.cert_serial.clone_from(&command.cert_serial);
         applier.request_digest.clone_from(&command.request_digest);
-        applier.convert_failures();
         let response = applier.dispatch(&command.cmd);
         applier.record_history(command, &response);
         response
@@ -293,7 +292,7 @@ impl<'a> Applier<'a> {
             new_state,
             RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete
         ) {
-            rollout.halted = None;
+            rollout.halt.reason = None;
         }
 
         if new_state.is_final() {
@@ -322,10 +321,10 @@ impl<'a> Applier<'a> {
             return;
         }
 
-        let earlier_causes = rollout.standing_causes();
+        let earlier_causes = rollout.halt.causes.clone();
         let waits = rollout.waiting.clone();
-        rollout.halted = Some(reason.clone());
-        (rollout.halt_cause, rollout.halted_ms) = (None, Some(self.at_ms));
+        rollout.halt.reason = Some(reason.clone());
+        rollout.halt.at_ms = Some(self.at_ms);
         rollout.hosts.iter_mut().for_each(HostRun::on_check_failed);
         if rollout.records_failures() {
             rollout.hosts.iter_mut().for_each(HostRun::discard_timing);

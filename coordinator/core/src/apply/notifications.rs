@@ -244,9 +244,6 @@ fn notification_text(
     let cause = reason.map_or_else(String::new, cause_suffix);
     match event {
         NotificationKind::Halted => format!("{subject} has halted and needs you{cause}"),
-        NotificationKind::Waiting if rollout.former_alarm().is_some() => {
-            format!("{subject} needs you now{cause}")
-        }
         NotificationKind::Waiting if is_paused(Some(rollout.state), reason.map(|it| it.code)) => {
             let is_affected =
                 |run: &&HostRun| rollout.plan.untouched_hosts().all(|host| *host != run.host);
@@ -395,7 +392,7 @@ impl Applier<'_> {
     fn queue_notification(&mut self, id: &RolloutId, event: NotificationKind) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
         let notification =
-            rollout_notification(rollout, event, rollout.halted.as_ref(), self.at_ms);
+            rollout_notification(rollout, event, rollout.halt.reason.as_ref(), self.at_ms);
         enqueue(&mut self.state.notifications.pending, notification);
     }
 }

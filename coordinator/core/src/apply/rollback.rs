@@ -96,7 +96,7 @@ pub(crate) fn has_ever_failed(state: &State, cluster: &ClusterId, previous: &Ddb
             is_left_down_by_version(run)
                 || run.exits > 0
                 || run.rollback_start_failed
-                || data_loss::has_failed_check(rollout, run)
+                || run.has_failed_check()
         })
     };
     state.rollouts.values().any(|rollout| {

@@ -25,7 +25,7 @@ use crate::{
         windows::partner_busy_reason,
     },
     state::{
-        CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
+        CanaryRun, CloseAs, FINISHED_KEPT, Halt, HostRun, LockStage, PendingHostAction, Rollout,
         StagingProgress, TURNS_KEPT, WatchedProcesses, alarms::is_alarm, commands::Response,
         rollout::RolloutStart,
     },
@@ -149,9 +149,6 @@ impl Applier<'_> {
             loss: None,
             unverified: None,
             exits: BTreeMap::new(),
-            waits_at_halt: Vec::new(),
-            halt_cause: None,
-            halt_causes: None,
             has_proven_version: false,
             unapplied_settings: Vec::new(),
             accepted_old_nodes: BTreeSet::new(),
@@ -171,8 +168,7 @@ impl Applier<'_> {
             waiting: Vec::new(),
             waiting_since_ms: None,
             wait_clocks: None,
-            halted: None,
-            halted_ms: None,
+            halt: Halt::default(),
             leader: None,
             leader_changes: 0,
             last_seq: Seq(0),
@@ -371,7 +367,7 @@ impl Applier<'_> {
         // keeps its waits, so those of that decision would hide the halt's reason for good.
         let rollout = self.state.rollouts.get(id).filter(|it| it.state == RolloutState::Halted);
         let hides_halt = rollout.is_some_and(|rollout| {
-            let halt = rollout.halted.as_ref().filter(|why| !is_alarm(why.code));
+            let halt = rollout.halt.reason.as_ref().filter(|why| !is_alarm(why.code));
             halt.is_some_and(|why| rollout.waiting.contains(why) && !reasons.contains(why))
         });
         if hides_halt {
@@ -460,7 +456,7 @@ impl Applier<'_> {
             && let Some(rollout) = self.state.rollouts.get_mut(id)
         {
             let evidence = describe_shortfall(&rollout.plan, &skipped_hosts, ok);
-            rollout.halted = Some(Reason::new(
+            rollout.halt.reason = Some(Reason::new(
                 Code::VersionNotReached,
                 rollout.cluster.to_string(),
                 evidence,
@@ -484,11 +480,8 @@ impl Applier<'_> {
         if !is_aborting || self.state.lock_of(id).is_some() {
             return Response::ignored("the rollout is not aborting, or a host is still held");
         }
-        let has_succeeded = self
-            .state
-            .rollouts
-            .get(id)
-            .is_some_and(|it| it.has_isolated() && it.data_loss().is_none());
+        let has_succeeded =
+            self.state.rollouts.get(id).is_some_and(|it| it.has_isolated() && it.loss.is_none());
         self.set_state(
             id,
             if has_succeeded { RolloutState::Succeeded } else { RolloutState::Aborted },

@@ -37,7 +37,7 @@ pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> 
         );
         let cluster = &objection.cluster;
         let member = fleet_rollout.members.get(&objection.cluster);
-        let halt = state.active_rollout(cluster).and_then(|it| it.halted.as_ref());
+        let halt = state.active_rollout(cluster).and_then(|it| it.halt.reason.as_ref());
         let has_ended =
             member.is_none_or(|it| !it.is_in_progress() && it.state != ClusterState::Soaking);
 

@@ -24,7 +24,7 @@ impl RolloutDecider<'_> {
     /// after a resume, until it has ended or the soak has passed.
     pub(super) fn halt_causes_change(&self) -> Option<Cmd> {
         let rollout = self.rollout;
-        let previous = rollout.standing_causes();
+        let previous = rollout.halt.causes.clone();
         let is_halted = rollout.state == RolloutState::Halted;
         let may_have_causes = is_halted || !previous.is_empty();
         if !may_have_causes
@@ -53,7 +53,7 @@ impl RolloutDecider<'_> {
 
     /// Returns the cause, unless it has ended.
     fn recheck(&self, input: &GateInput<'_>, why: &Reason) -> Option<Reason> {
-        let is_own_halt = self.rollout.halted.as_ref() == Some(why);
+        let is_own_halt = self.rollout.halt.reason.as_ref() == Some(why);
         if follows_from_exit(self.rollout, why)
             && !is_own_halt
             && !verdict(why.code).fails_clients()

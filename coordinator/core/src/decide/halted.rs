@@ -9,18 +9,17 @@ use grayfin_types::{
 use crate::{
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
-    state::{HostRun, Rollout, alarms::is_alarm, verdicts::verdict},
+    state::{HostRun, Rollout, verdicts::verdict},
 };
 
 /// Whether the chunks are scanned during a halt: while nodes fail, so that a lost last copy is
 /// seen, and while the chunks are a cause.
 pub(super) fn needs_chunks(rollout: &Rollout) -> bool {
-    let mut checks =
-        rollout.standing_causes().into_iter().filter_map(|it| verdict(it.code).check());
+    let mut checks = rollout.halt.causes.iter().filter_map(|it| verdict(it.code).check());
     rollout.is_halted_by_probes()
         || !rollout.exits.is_empty()
         || rollout.hosts.iter().any(HostRun::may_be_down)
-        || rollout.halted.as_ref().is_some_and(|why| why.code == Code::NodeDown)
+        || rollout.halt.reason.as_ref().is_some_and(|why| why.code == Code::NodeDown)
         || checks.any(Gate::scans_chunks)
 }
 
@@ -30,12 +29,9 @@ impl RolloutDecider<'_> {
         self.count_vanished_rows();
         let rollout = self.rollout;
         let still_applies = |why: &&Reason| {
-            rollout.halted.as_ref() == Some(why) || why.code != Code::CredentialsRefused
+            rollout.halt.reason.as_ref() == Some(why) || why.code != Code::CredentialsRefused
         };
-        // Up to format 15, alarms were among the waits.
-        self.waiting.extend(
-            rollout.waiting.iter().filter(|why| !is_alarm(why.code)).filter(still_applies).cloned(),
-        );
+        self.waiting.extend(rollout.waiting.iter().filter(still_applies).cloned());
         self.report_failing_clients();
     }
 

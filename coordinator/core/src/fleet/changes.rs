@@ -655,7 +655,7 @@ impl Applier<'_> {
         };
 
         let cluster = rollout.cluster.clone();
-        let reason = rollout.halted.clone();
+        let reason = rollout.halt.reason.clone();
         let is_version_blameless = reason.as_ref().is_some_and(|why| spares_version(rollout, why));
         let has_started_new =
             rollout.hosts.iter().any(|run| run.is_current() && may_have_started_new(run));

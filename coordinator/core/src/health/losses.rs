@@ -155,9 +155,9 @@ impl<'a> LossReview<'a> {
         let Some(rollout) = latest else { return nodes };
 
         let causes = if ongoing.is_some() {
-            Vec::from_iter(rollout.halted.clone())
+            Vec::from_iter(rollout.halt.reason.clone())
         } else {
-            rollout.standing_causes()
+            rollout.halt.causes.clone()
         };
         let is_cause = |node: &&NodeAlias| {
             // The status advises to stop a node that fails its clients.
@@ -180,7 +180,7 @@ impl<'a> LossReview<'a> {
 
     /// A halt has one exit as its reason, and its status and notification list the others.
     fn exits_before_halt(&self, rollout: &Rollout) -> Vec<NodeAlias> {
-        let halted_ms = rollout.halted_ms.filter(|_| rollout.state == RolloutState::Halted);
+        let halted_ms = rollout.halt.at_ms.filter(|_| rollout.state == RolloutState::Halted);
         let entries = self.state.failed_hosts(self.cluster).flat_map(FailedHost::entries);
         entries
             .filter(|it| it.rollout == rollout.id && Some(it.at_ms) <= halted_ms)

@@ -1,10 +1,6 @@
-//! What exists only for older states and logs. `docs/develop/adding.md` explains the marks.
+//! What exists only for older states. `docs/develop/adding.md` explains the marks.
 
-mod advice;
-mod evidence;
-mod failures;
-pub mod halt_cause;
-mod notifications;
+pub(crate) mod migrate;
 pub(crate) mod peers;
 pub(crate) mod state;
 pub(crate) mod text;

@@ -533,7 +533,6 @@ fn assemble_plan(
         edits: input.kind.replaces_software().then(|| edited_files::plan_edits(input)),
         policy: input.policy.clone(),
         canary: request.canary.clone(),
-        windows: Vec::new(),
         pause_after: request.pause_after,
         point_of_no_return: if input.kind.is_restart() { "" } else { POINT_OF_NO_RETURN }
             .to_owned(),

@@ -51,7 +51,7 @@ pub type MutedHosts = BTreeMap<ClusterId, BTreeMap<HostId, Mute>>;
 impl Rollout {
     /// From its first lock, soak or halt to its end.
     pub(crate) fn is_on_duty(&self) -> bool {
-        let has_halted = self.state == RolloutState::Halted || self.halted_ms.is_some();
+        let has_halted = self.state == RolloutState::Halted || self.halt.at_ms.is_some();
         let is_soaking = !self.plan.soak_first.is_empty()
             && (self.canary.epoch > 0 || self.waiting.iter().any(|why| why.code == Code::Soaking));
         self.has_judged_hosts() || has_halted || is_soaking

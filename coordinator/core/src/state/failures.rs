@@ -46,9 +46,6 @@ pub struct Failure {
     pub evidence: String,
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub cause: FailureCause,
-    /// Up to format 15, a version had one entry. These are the other ways in which it had failed.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub other_codes: BTreeSet<Code>,
     /// For a version: an old node was down, and the host has not failed.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub spares_host: bool,
@@ -83,8 +80,8 @@ pub struct FailedHost {
     /// The first thing that went wrong in its newest rollout. What follows is often its
     /// consequence.
     pub failure: Failure,
-    /// Oldest first. Empty up to format 15.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// Oldest first.
+    #[serde(default)]
     pub(crate) entries: Vec<Failure>,
     /// Every node that has failed since the host was last healthy. After a failed start, all its
     /// nodes.
@@ -102,7 +99,7 @@ pub struct FailedHost {
 
 impl FailedHost {
     pub fn entries(&self) -> &[Failure] {
-        if self.entries.is_empty() { std::slice::from_ref(&self.failure) } else { &self.entries }
+        &self.entries
     }
 
     pub fn describe(&self) -> String {
@@ -139,10 +136,6 @@ impl Failure {
 
     pub(crate) fn is_of(&self, version: &DdbVersion) -> bool {
         self.version.has_same_numbers(version) && self.version.has_same_variant(version)
-    }
-
-    pub(crate) fn codes(&self) -> impl Iterator<Item = Code> {
-        [self.code].into_iter().chain(self.other_codes.iter().copied())
     }
 
     pub fn describe(&self) -> String {

@@ -92,7 +92,6 @@ pub struct Outbox {
     /// The last order number assigned.
     pub last: OrderNumber,
     /// Unanswered orders, oldest first. Each is resent until it is answered.
-    #[serde(deserialize_with = "OrderEntry::deserialize_stored")]
     pub pending: Vec<OrderEntry>,
 }
 

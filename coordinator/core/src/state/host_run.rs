@@ -165,7 +165,7 @@ pub struct HostRun {
     pub vouches: Vec<Vouch>,
     /// The rollout halted over a check after its upgrade, which has not passed since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    check_failed: bool,
+    pub(crate) check_failed: bool,
     /// It was recorded as failed in this rollout, and has not recovered in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed: bool,

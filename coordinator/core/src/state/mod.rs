@@ -53,7 +53,7 @@ pub use joining::{
 };
 pub use proofs::{PROVEN_MAX, ProofCandidate, ProofRecord, ProofStage, Proofs, VersionPair};
 pub use rollout::{
-    CanaryPhase, CanaryRun, CheckMoment, CheckVerdict, ReadBackRound, Rollout, StagingWatch,
+    CanaryPhase, CanaryRun, CheckMoment, CheckVerdict, Halt, ReadBackRound, Rollout, StagingWatch,
     WriterStatus,
 };
 pub use upgrades::UpgradeRecord;
@@ -102,13 +102,8 @@ pub struct State {
     pub locks: BTreeMap<ClusterId, HostLock>,
     /// Locks that an operator broke and whose host agent has not closed them yet (S3).
     pub broken: Vec<BrokenLock>,
-    /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in
-    /// their place.
-    #[serde(
-        default,
-        rename = "debts",
-        deserialize_with = "DesiredTemporarySettings::deserialize_stored"
-    )]
+    /// Temporary settings of DolphinDB's controllers (S10).
+    #[serde(rename = "debts")]
     pub temporary: BTreeMap<ClusterId, DesiredTemporarySettings>,
     pub rollouts: SharedMap<RolloutId, Rollout>,
     /// Packages that operators added, by file name.
@@ -131,7 +126,6 @@ pub struct State {
     pub proofs: Proofs,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failures: BTreeMap<ClusterId, ClusterFailures>,
-    /// Read it with [`Self::upgrade_record`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub upgrades: BTreeMap<ClusterId, UpgradeRecord>,
     /// The records of names whose hosts had all left. One counts again only if its controllers

@@ -19,7 +19,6 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    legacy::halt_cause::HaltCause,
     state::read_back::ReadBackPurpose,
     state::{
         OrderBody,
@@ -83,7 +82,7 @@ pub struct Rollout {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<StagingWatch>,
     pub canary: CanaryRun,
-    /// What the canary found missing. Read it with [`Self::data_loss`].
+    /// The rows that the canary found missing, and has not found again since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<DataLoss>,
     /// Set if it ended without a complete read-back, until one succeeds.
@@ -98,15 +97,6 @@ pub struct Rollout {
     /// Oldest first. Grayfin's own stops are in the events.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outages: Vec<NodeOutage>,
-    /// The causes of a halt of format 14.
-    #[serde(default, rename = "slow_at_halt", skip_serializing_if = "Vec::is_empty")]
-    pub waits_at_halt: Vec<Reason>,
-    /// What has become of them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub halt_cause: Option<HaltCause>,
-    /// Read it with [`Self::standing_causes`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub halt_causes: Option<Vec<Reason>>,
     /// Its last soak has passed every check with which its version had failed.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub has_proven_version: bool,
@@ -155,11 +145,8 @@ pub struct Rollout {
     /// Read it with [`Self::is_overdue`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_clocks: Option<WaitClocks>,
-    /// Why it is halted.
-    pub halted: Option<Reason>,
-    /// When it halted last, milliseconds since 1970. `None` before format 15.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub halted_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub halt: Halt,
     /// The leading DolphinDB controller as last seen.
     pub leader: Option<NodeAlias>,
     /// How often the leader changed.
@@ -168,6 +155,21 @@ pub struct Rollout {
     pub last_seq: Seq,
     /// The last event's hash.
     pub last_hash: String,
+}
+
+/// What a rollout's last halt has left. Each part lasts for a different time.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Halt {
+    /// Why the rollout is halted, has failed, or is incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
+    /// When it halted last, milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_ms: Option<u64>,
+    /// The causes whose checks have not passed since (S7). After an abort, those that stood then.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub causes: Vec<Reason>,
 }
 
 impl Rollout {
@@ -199,15 +201,9 @@ impl Rollout {
         self.hosts.iter().filter(is_skipped).map(|h| h.host.clone()).collect()
     }
 
-    /// Returns the rows that were found missing, and not found again since.
-    pub fn data_loss(&self) -> Option<DataLoss> {
-        // Earlier releases stored a loss only in the last read-back round.
-        self.loss.clone().or_else(|| self.canary.loss())
-    }
-
     /// Returns whether rows were lost and no operator has acknowledged that.
     pub fn has_open_loss(&self) -> bool {
-        self.data_loss().is_some_and(|loss| loss.acknowledged.is_none())
+        self.loss.as_ref().is_some_and(|loss| loss.acknowledged.is_none())
     }
 
     /// Returns whether rows still await their read-back, and no operator has waived it.
@@ -286,7 +282,7 @@ impl Rollout {
     /// Whether it has halted because an upgraded node fails queries or writes.
     pub(crate) fn is_halted_by_probes(&self) -> bool {
         let is_probe = |why: &Reason| verdict(why.code).fails_clients();
-        self.state == RolloutState::Halted && self.halted.as_ref().is_some_and(is_probe)
+        self.state == RolloutState::Halted && self.halt.reason.as_ref().is_some_and(is_probe)
     }
 
     /// Whether it is an isolation whose nodes are down. It then ends as an abort does, which needs no
@@ -319,12 +315,12 @@ impl Rollout {
     /// The host on which a retry would give up memory-only objects.
     pub(crate) fn host_lacking_objects(&self) -> Option<&HostId> {
         let is_lacking = (self.has_failed_start() || !self.pending_losses.is_empty())
-            && self.standing_causes().iter().any(|why| why.code == Code::MemoryLoss);
+            && self.halt.causes.iter().any(|why| why.code == Code::MemoryLoss);
         self.current_host().filter(|_| is_lacking).map(|run| &run.host)
     }
 
     pub(crate) fn is_halted_by_feeds(&self) -> bool {
-        self.halted.as_ref().is_some_and(|why| why.code == Code::FeedStopped)
+        self.halt.reason.as_ref().is_some_and(|why| why.code == Code::FeedStopped)
     }
 
     /// Whether a subscription that is gone or silent holds it back, so that a resume accepts that.
@@ -339,7 +335,7 @@ impl Rollout {
 
     /// Whether a retry would accept a failed startup script.
     pub(crate) fn is_halted_by_startup_script(&self) -> bool {
-        let code = self.halted.as_ref().map(|why| why.code);
+        let code = self.halt.reason.as_ref().map(|why| why.code);
         matches!(code, Some(Code::StartupScriptRegressed | Code::StartupScriptFailed))
     }
 
@@ -358,18 +354,12 @@ impl Rollout {
     pub(crate) fn pending_failure(&self) -> Option<&Reason> {
         let is_before_start =
             |run: &HostRun| run.phase() != HostPhase::Granting && !run.has_started_target();
-        let why = self.halted.as_ref().filter(|why| verdict(why.code).is_pending_at_halt())?;
+        let why = self.halt.reason.as_ref().filter(|why| verdict(why.code).is_pending_at_halt())?;
         let is_pending = self.state == RolloutState::Halted
             && self.records_failures()
             && self.all_staged()
             && !self.current_host().is_some_and(is_before_start);
         is_pending.then_some(why)
-    }
-
-    /// The causes of its halt whose checks have not passed since (S7). After an abort, those that
-    /// stood then.
-    pub fn standing_causes(&self) -> Vec<Reason> {
-        self.halt_causes.clone().unwrap_or_else(|| self.former_halt_causes())
     }
 
     /// Whether a node of a host that it has not upgraded is down.

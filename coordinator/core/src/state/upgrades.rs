@@ -78,10 +78,7 @@ fn oldest_good_version<'a>(state: &State, plan: &'a Plan) -> Option<&'a DdbVersi
 
 impl State {
     pub fn upgrade_record(&self, cluster: &ClusterId) -> Option<UpgradeRecord> {
-        if self.detached_upgrades.contains_key(cluster) {
-            return None;
-        }
-        self.upgrades.get(cluster).cloned().or_else(|| self.infer_upgrade_record(cluster))
+        self.upgrades.get(cluster).cloned()
     }
 
     pub(crate) fn unsoaked_rollbacks(

@@ -462,7 +462,7 @@ pub(crate) fn add_obstacles(
         waiting.extend(next_action_obstacles(state, rollout, run));
     }
 
-    if rollout.halted.is_some() {
+    if rollout.halt.reason.is_some() {
         waiting
             .extend(rollout.exits.values().filter(|exit| !is_halt_cause(rollout, exit)).cloned());
     }
@@ -501,8 +501,7 @@ fn next_action_obstacles(state: &State, rollout: &Rollout, run: &HostRun) -> Vec
 
 /// Adds the causes of a halt that still stand, unless their code or subject is listed already.
 fn add_standing_causes(rollout: &Rollout, waiting: &mut Vec<Reason>) {
-    for why in
-        rollout.standing_causes().into_iter().filter(|_| rollout.state == RolloutState::Halted)
+    for why in rollout.halt.causes.iter().filter(|_| rollout.state == RolloutState::Halted).cloned()
     {
         let is_listed =
             waiting.iter().any(|it| it.code == why.code || it.subject_key() == why.subject_key());
@@ -517,7 +516,7 @@ fn add_standing_causes(rollout: &Rollout, waiting: &mut Vec<Reason>) {
 
 /// Whether the halt is about this exit.
 fn is_halt_cause(rollout: &Rollout, exit: &Reason) -> bool {
-    let halted = rollout.halted.as_ref();
+    let halted = rollout.halt.reason.as_ref();
     halted.is_some_and(|why| {
         why.code == exit.code
             && why.subject_key() == exit.subject_key()

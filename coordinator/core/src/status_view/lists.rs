@@ -143,7 +143,7 @@ fn build_status(
             .iter()
             .map(|run| HostStatus {
                 host: run.host.clone(),
-                phase: display_phase(rollout, run),
+                phase: display_phase(run),
                 sequence: run.sequence().cloned(),
                 started_ms: run.started_ms,
                 ended_ms: run.ended_ms,
@@ -157,7 +157,7 @@ fn build_status(
         waiting: shown_waits(state, rollout, waiting),
         waiting_since_ms: rollout.waiting_since_ms,
         canary: live_canary_status(rollout, view),
-        data_loss: rollout.data_loss(),
+        data_loss: rollout.loss.clone(),
         unverified_rows: rollout.unverified.clone(),
         leader_changes: rollout.leader_changes,
         last_seq: rollout.last_seq,
@@ -192,16 +192,15 @@ fn build_status(
 
 fn failed_hosts(rollout: &Rollout) -> Vec<HostId> {
     let has_failed = |run: &&HostRun| {
-        run.has_failed
-            || (rollout.state.is_final() && display_phase(rollout, run) == HostPhase::Failed)
+        run.has_failed || (rollout.state.is_final() && display_phase(run) == HostPhase::Failed)
     };
     let runs = rollout.hosts.iter().filter(|_| rollout.state != RolloutState::Succeeded);
     runs.filter(has_failed).map(|run| run.host.clone()).collect()
 }
 
 /// An abort closes the lock of a host that is up, whatever the results of its checks.
-fn display_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
-    let has_failed = run.phase() == HostPhase::Done && data_loss::has_failed_check(rollout, run);
+fn display_phase(run: &HostRun) -> HostPhase {
+    let has_failed = run.phase() == HostPhase::Done && run.has_failed_check();
     if has_failed { HostPhase::Failed } else { run.phase() }
 }
 
@@ -222,7 +221,7 @@ fn wait_reasons(
 
 /// A halt may quote the clean stop of a node that has crashed since.
 fn later_exit(rollout: &Rollout) -> Option<Reason> {
-    let halt = rollout.halted.as_ref().filter(|why| why.code == Code::NodeExited)?;
+    let halt = rollout.halt.reason.as_ref().filter(|why| why.code == Code::NodeExited)?;
     let exit = rollout.exits.values().find(|why| why.subject_key() == halt.subject_key())?;
     (exit.evidence != halt.evidence).then(|| Reason { remedy: halt.remedy.clone(), ..exit.clone() })
 }

@@ -57,7 +57,7 @@ pub fn build(
     let mut situation = from_status(status, wall_ms);
     if situation.rollout_health == RolloutHealth::Halted {
         // Count from the halt itself, because a later alarm resets the start of the wait.
-        situation.since_ms = rollout.halted_ms.or(situation.since_ms);
+        situation.since_ms = rollout.halt.at_ms.or(situation.since_ms);
     }
     situation.actions = available_actions(state, rollout, wall_ms);
     hosts::annotate_staging(rollout, &mut situation.hosts);
@@ -320,7 +320,7 @@ impl LeadersView<'_> {
 
     /// Returns the progress of a wait of known duration.
     fn wait_progress(&self, reason: &Reason, alike_count: usize) -> Option<Progress> {
-        if self.rollout.halted.is_some()
+        if self.rollout.halt.reason.is_some()
             || self.rollout.is_overdue()
             || self.rollout.plan.kind().is_turn()
         {
@@ -350,7 +350,7 @@ impl LeadersView<'_> {
 
     /// While the agent of a halted rollout's host is still working, nobody has to decide anything.
     fn postpone_decision(&self, waits: &mut [Wait]) {
-        let Some(halted) = self.rollout.halted.as_ref().filter(|_| !self.rollout.is_overdue())
+        let Some(halted) = self.rollout.halt.reason.as_ref().filter(|_| !self.rollout.is_overdue())
         else {
             return;
         };
@@ -366,9 +366,10 @@ impl LeadersView<'_> {
     /// Returns who can currently clear a reason with this code.
     fn responsible_for(&self, code: Code) -> Responsible {
         let is_halt_cause = |halt: &Reason| {
-            self.rollout.standing_causes().iter().any(|why| why.code == code) || halt.code == code
+            self.rollout.halt.causes.iter().any(|why| why.code == code) || halt.code == code
         };
-        if self.rollout.is_overdue() || self.rollout.halted.as_ref().is_some_and(is_halt_cause) {
+        if self.rollout.is_overdue() || self.rollout.halt.reason.as_ref().is_some_and(is_halt_cause)
+        {
             return code.responsible().or_operator();
         }
 
@@ -622,7 +623,7 @@ pub(super) fn vouch_actions(
 fn is_version_suspect(rollout: &Rollout) -> bool {
     let is_verdict =
         |why: &Reason| verdict(why.code).is_probe_result && !spares_version(rollout, why);
-    rollout.plan.kind().replaces_software() && rollout.halted.as_ref().is_some_and(is_verdict)
+    rollout.plan.kind().replaces_software() && rollout.halt.reason.as_ref().is_some_and(is_verdict)
 }
 
 /// Says what `verb` would do to the rollout now.

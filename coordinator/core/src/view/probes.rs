@@ -92,7 +92,7 @@ impl View {
     /// that. A repair keeps the table, and a rollout that has halted is on duty without a writer.
     pub(crate) fn may_query(&self, rollout: &Rollout) -> bool {
         let is_on_duty_without_writer = rollout.state == RolloutState::Halted
-            || (rollout.halted_ms.is_some() && rollout.canary.epoch == 0);
+            || (rollout.halt.at_ms.is_some() && rollout.canary.epoch == 0);
         self.has_canary_rows(rollout)
             || rollout.has_begun()
             || rollout.is_repairing()

@@ -162,7 +162,7 @@ impl Situation<'_> {
     /// What continuing would override: those probes, and a check of the site's own workload that
     /// has caused the halt.
     fn failing_checks(&self) -> Vec<(Gate, Reason)> {
-        let halt = self.active.and_then(|it| it.halted.as_ref());
+        let halt = self.active.and_then(|it| it.halt.reason.as_ref());
         let check = halt.and_then(|why| WORKLOAD_CHECKS.iter().find(|(code, _)| *code == why.code));
         let mut checks = self.failing_probes();
         checks.extend(check.map(|(_, check)| *check).zip(halt.cloned()));
@@ -174,7 +174,9 @@ impl Situation<'_> {
     }
 
     fn is_halted_by(&self, codes: &[Code]) -> bool {
-        self.active.and_then(|it| it.halted.as_ref()).is_some_and(|why| codes.contains(&why.code))
+        self.active
+            .and_then(|it| it.halt.reason.as_ref())
+            .is_some_and(|why| codes.contains(&why.code))
     }
 
     /// A retry keeps its plan, so it can take no new consent or limit.
@@ -251,7 +253,7 @@ impl Situation<'_> {
 
     /// Says what must hold before a retry, or what it gives up.
     fn retry_title(&self, rollout: &Rollout) -> String {
-        let causes = rollout.standing_causes();
+        let causes = rollout.halt.causes.clone();
         if let Some(host) = rollout.host_lacking_objects() {
             self.describe_lossy_retry(rollout, host)
         } else if rollout.is_halted_by_startup_script() {
@@ -403,7 +405,7 @@ impl Situation<'_> {
             risk.text = describe_entries(self.version_failures(), Failure::describe);
         }
 
-        let latest_causes = self.judge.last.map(Rollout::standing_causes).unwrap_or_default();
+        let latest_causes = self.judge.last.map_or(&[][..], |it| &it.halt.causes);
         for (check, why) in failing {
             let consent = Consent::Override(check.name().to_owned());
             // An override repeated from an earlier rollout stays limited to the nodes that it

@@ -62,7 +62,7 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
         view: view_after,
         ending: ending.as_ref(),
         last,
-        halt: active.and_then(|it| Some(it.halted.as_ref()?.code)),
+        halt: active.and_then(|it| Some(it.halt.reason.as_ref()?.code)),
         stalled,
         request,
         now_ms,

@@ -6,7 +6,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::{Explanation, HostInfo, RolloutState, RolloutStatus},
     status_view::{OperatorAction, StatusView},
-    ways_out::{Outcome, WayKind, WaysOut, WaysRequest, halt_remedy, repair_command},
+    ways_out::{Outcome, WayKind, WaysOut, WaysRequest, repair_command},
 };
 
 use crate::{
@@ -100,12 +100,6 @@ pub fn add_to_explanation(state: &State, view: &View, explanation: &mut Explanat
 
 /// Makes the remedy and the actions agree with the ways out.
 fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusView) {
-    for wait in
-        situation.waits.iter_mut().filter(|it| rollout.former_halt_remedy() == Some(&it.remedy))
-    {
-        wait.remedy = halt_remedy(&rollout.cluster);
-    }
-
     if rollout.state.is_final() && ways_out.rollout.is_none() {
         if !rollout.has_open_loss() {
             situation.actions.clear();
@@ -114,7 +108,7 @@ fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusVie
     } else if rollout.state.is_final() {
         situation.actions.clear();
     } else if let Some(abort) = &ways_out.abort {
-        if rollout.halted.as_ref().is_some_and(|why| why.code == Code::HookFailed) {
+        if rollout.halt.reason.as_ref().is_some_and(|why| why.code == Code::HookFailed) {
             // Only a hook has failed and the host's nodes are up, so do not offer to leave it down.
             situation
                 .actions

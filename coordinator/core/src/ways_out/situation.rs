@@ -117,7 +117,7 @@ impl<'a> Situation<'a> {
     /// What was still seen to fail when the rollout of an entry ended.
     pub(super) fn standing_causes(&self, failure: &Failure) -> Vec<Reason> {
         let rollout = self.state.rollouts.get(&failure.rollout);
-        let mut causes = rollout.map(Rollout::standing_causes).unwrap_or_default();
+        let mut causes = rollout.map(|it| it.halt.causes.clone()).unwrap_or_default();
         // An entry from format 15 has lost its node and its own rollout.
         if verdict(failure.code).fails_clients() && failure.node.is_none() {
             causes.push(Reason::new(failure.code, failure.host.as_str(), &failure.evidence, ""));
@@ -223,7 +223,7 @@ impl<'a> Situation<'a> {
         let mut failures = Vec::from_iter(self.host_entries().map(Failure::describe));
         let unrecorded =
             self.active.filter(|it| self.host_failures().all(|failure| failure.rollout != it.id));
-        let halt = unrecorded.and_then(|it| it.halted.as_ref());
+        let halt = unrecorded.and_then(|it| it.halt.reason.as_ref());
         failures.extend(halt.map(|why| format!("{}: {}", why.subject, why.evidence)));
         if failures.is_empty() {
             failures.extend(self.version_failures().map(Failure::describe));

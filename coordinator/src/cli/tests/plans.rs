@@ -114,7 +114,6 @@ pub(crate) fn sample_plan() -> Plan {
         repair: Vec::new(),
         plugins: Vec::new(),
         schedule: grayfin_types::plan::Schedule::default(),
-        windows: Vec::new(),
         pause_after: PauseAfter::Never,
         point_of_no_return: "start: the new version rewrites the metadata".to_owned(),
     }

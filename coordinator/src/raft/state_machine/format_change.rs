@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use grayfin_coordinator_core::State;
+use grayfin_coordinator_core::{State, migrate};
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
@@ -51,14 +51,14 @@ fn digest_of(state: &State) -> Result<String, Error> {
     serde_json::to_vec(state).map(|json| sha256_hex(&json)).map_err(Error::Encode)
 }
 
-/// Reads the stored state of an older build, if it has stored one.
+/// Migrates the stored state of an older build, if it has stored one.
 pub(super) fn load_older(file: &SqliteFile, sealed: Option<&[u8]>) -> Result<StoredState, Error> {
     let agreement = Agreement::Unchecked;
     let Some(sealed) = sealed else {
         return Ok(StoredState { agreement, ..StoredState::default() });
     };
-    let StoredState::<State> { applied, membership, state, .. } =
-        file.unseal(STATE_PLACE, sealed)?;
+    let StoredState { applied, membership, state, .. } = file.unseal(STATE_PLACE, sealed)?;
+    let state = migrate(state).map_err(|e| file.damaged_error(STATE_PLACE, e.to_string()))?;
     Ok(StoredState { applied, membership, agreement, state: Arc::new(state) })
 }
 

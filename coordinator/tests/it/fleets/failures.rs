@@ -109,8 +109,7 @@ fn fail_a_host(world: &mut FleetWorld, name: &str) {
     let failure = serde_json::json!({
         "rollout": "earlier", "host": host, "version": "2.00.8.11", "at_ms": 0, "code": "GF0423", "evidence": "",
     });
-    let hosts =
-        serde_json::json!({ host.as_str(): { "failure": failure, "nodes": [], "codes": [] } });
+    let hosts = serde_json::json!({ host.as_str(): { "failure": failure, "entries": [failure], "nodes": [], "codes": [] } });
     let failures = serde_json::json!({ "hosts": hosts, "versions": [] });
     world.state.failures.insert(cluster(name), serde_json::from_value(failures).unwrap());
 }

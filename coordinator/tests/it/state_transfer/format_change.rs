@@ -89,7 +89,7 @@ fn has_older_effect(site: &ProcessGroup) -> bool {
 #[test]
 fn a_member_that_is_far_behind_and_a_new_one_apply_no_older_command() {
     let mut site = left_behind([UP_TO_DATE, UP_TO_DATE, FAR_BEHIND]);
-    assert_eq!(upgrade(&mut site, [1, 3, 2]), []);
+    assert_eq!(upgrade(&mut site, [1, 3, 2]), [0; 0]);
     site.add();
     site.assert_whole();
     assert!(has_older_effect(&site) && saved_copies(&site, 4).is_empty());

@@ -283,7 +283,7 @@ fn strip(state: &mut State, exact: bool) {
         entry.last_hash = String::new();
         entry.waiting.clear();
         entry.waiting_since_ms = None;
-        entry.halted = None;
+        entry.halt.reason = None;
         for run in &mut entry.hosts {
             run.attempt = 0;
             run.started_ms = None;

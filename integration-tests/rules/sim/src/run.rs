@@ -137,7 +137,7 @@ pub(crate) fn describe_stall(world: &World) -> String {
         (world.now_ms - world.chaos.until_ms) / 1_000,
         newest.map(|r| r.state),
         newest.map(|r| &r.waiting),
-        newest.map(|r| &r.halted),
+        newest.map(|r| &r.halt.reason),
         world.operator.against,
     )
 }

@@ -404,9 +404,9 @@ impl World {
         let Some(turn) = active.filter(|it| it.plan.turn.is_some()) else { return };
         let returned = turn.hosts.iter().any(|run| run.handover() == Some(TurnHandover::Returned));
         let timed_out = matches!(cmd, Cmd::Halt { .. })
-            || turn.halted.as_ref().is_some_and(|why| why.code == Code::StepTimeout);
+            || turn.halt.reason.as_ref().is_some_and(|why| why.code == Code::StepTimeout);
         self.truth.expect("S3", !(returned && timed_out), || {
-            format!("a timeout halts a turn that was given back: {:?}", turn.halted)
+            format!("a timeout halts a turn that was given back: {:?}", turn.halt.reason)
         });
         if turn.hosts.iter().any(|run| run.handover() == Some(TurnHandover::Rebooted)) {
             self.tally.record("host stayed lent after a reboot");

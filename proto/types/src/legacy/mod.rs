@@ -2,7 +2,7 @@
 
 pub mod text;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
     CheckName,
@@ -43,6 +43,24 @@ impl FeaturesInUse {
         Observed::Unknown(
             "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
         )
+    }
+}
+
+impl Policy {
+    /// Reads the policy of a plan in an event or a ledger, which has `late_stop_ms`. In a
+    /// configuration an unknown key stays an error.
+    ///
+    /// Needed up to format 18.
+    pub(crate) fn deserialize_stored<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Self, D::Error> {
+        /// A flattened field is given only the keys that it knows.
+        #[derive(Deserialize)]
+        struct Stored {
+            #[serde(flatten)]
+            policy: Policy,
+        }
+        Stored::deserialize(deserializer).map(|it| it.policy)
     }
 }
 

@@ -87,9 +87,6 @@ pub struct Policy {
     pub start_timeout_ms: u64,
     /// For all nodes of a host to become ready.
     pub join_timeout_ms: u64,
-    /// Ignored. It stays so that plans and configurations that name it still parse, and a stored
-    /// plan keeps its hash.
-    pub late_stop_ms: u64,
     /// For the cluster to recover after a host, before the rollout is held with a reason.
     pub recover_timeout_ms: u64,
     /// How long the nodes of the first prepared host must run undisturbed before other hosts are
@@ -139,7 +136,6 @@ impl Default for Policy {
             // Redo replay can take minutes.
             start_timeout_ms: 600_000,
             join_timeout_ms: 600_000,
-            late_stop_ms: 300_000,
             // "Normally within about half an hour".
             recover_timeout_ms: 3_600_000,
             stage_watch_ms: STAGE_WATCH_MS,

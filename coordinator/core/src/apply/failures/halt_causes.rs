@@ -49,7 +49,7 @@ impl Applier<'_> {
         let rollout = self.state.rollouts.get_mut(id).filter(|it| it.records_failures());
         let Some(rollout) = rollout else { return };
 
-        let probe_failure = rollout.halted.as_ref().filter(|_| rollout.is_halted_by_probes());
+        let probe_failure = rollout.halt.reason.as_ref().filter(|_| rollout.is_halted_by_probes());
         let main_cause = rollout.pending_failure().or(probe_failure).cloned();
         // Only upgraded nodes count: waits are normal on a host whose steps still run.
         let is_about_upgraded_node =
@@ -58,7 +58,7 @@ impl Applier<'_> {
             .into_iter()
             .filter(|why| is_node_symptom(rollout, why) && is_about_upgraded_node(why));
         main_cause.into_iter().chain(symptoms).for_each(|why| add_cause(&mut causes, why));
-        rollout.halt_causes = Some(causes);
+        rollout.halt.causes = causes;
     }
 
     pub(crate) fn record_halt_causes(
@@ -71,7 +71,7 @@ impl Applier<'_> {
         let Some(rollout) = self.state.rollouts.get_mut(id).filter(is_unchanged) else {
             return Response::ignored("the rollout is not in that halt any more");
         };
-        rollout.halt_causes = Some(causes.to_vec());
+        rollout.halt.causes = causes.to_vec();
         Response::Done
     }
 
@@ -87,7 +87,7 @@ impl Applier<'_> {
     /// fails, they are recorded as failures.
     pub(super) fn update_halt_causes(&mut self, id: &RolloutId, new_state: RolloutState) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
-        let mut causes = rollout.standing_causes();
+        let mut causes = rollout.halt.causes.clone();
         let is_halted = rollout.state == RolloutState::Halted;
         let is_given_up = matches!(new_state, RolloutState::Aborting | RolloutState::Failed);
 
@@ -104,8 +104,7 @@ impl Applier<'_> {
             causes.clear();
         }
 
-        (rollout.halt_cause, rollout.waits_at_halt) = (None, Vec::new());
-        rollout.halt_causes = (!causes.is_empty()).then(|| causes.clone());
+        rollout.halt.causes.clone_from(&causes);
         if is_given_up {
             causes.iter().for_each(|why| self.record_standing(id, why));
             self.record_waits(id, |code| verdict(code).fails_clients());

@@ -234,7 +234,6 @@ impl Applier<'_> {
             node: node.clone(),
             evidence: truncate_foreign(&why.evidence).into_owned(),
             cause: if is_doubtful { FailureCause::Unknown } else { FailureCause::of(why.code) },
-            other_codes: BTreeSet::new(),
             spares_host: rollout.is_old_node_down(why),
         };
 

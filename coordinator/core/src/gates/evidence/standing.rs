@@ -50,18 +50,19 @@ pub(crate) fn urgent_failures(input: &GateInput<'_>) -> Vec<StandingFailure> {
     for record in input.state.failed_hosts(input.cluster) {
         for entry in record.entries() {
             let node = entry.node.as_ref();
-            let codes = entry.codes().filter(|code| stands(input, *code, Some(&entry.host), node));
-            failures.extend(codes.map(|code| StandingFailure {
-                code,
-                host: Some(entry.host.clone()),
-                node: node.cloned(),
-                text: entry.describe(),
-            }));
+            if stands(input, entry.code, Some(&entry.host), node) {
+                failures.push(StandingFailure {
+                    code: entry.code,
+                    host: Some(entry.host.clone()),
+                    node: node.cloned(),
+                    text: entry.describe(),
+                });
+            }
         }
     }
 
     // A halt has given its reasons, which may take many lines.
-    let halt_reasons = rollout.standing_causes().into_iter().chain(rollout.halted.clone());
+    let halt_reasons = rollout.halt.causes.iter().cloned().chain(rollout.halt.reason.clone());
     for why in halt_reasons.filter(|_| rollout.state == RolloutState::Halted) {
         for failure in failures.iter_mut().filter(|it| it.code == why.code) {
             why.code.title().clone_into(&mut failure.text);
@@ -79,7 +80,7 @@ pub(crate) fn is_watched(view: &View, rollout: &Rollout) -> bool {
 fn aborted_script_failure(input: &GateInput<'_>, rollout: &Rollout) -> Option<StandingFailure> {
     let is_aborted = matches!(rollout.state, RolloutState::Aborting | RolloutState::Aborted);
     let nodes = join_names(&rollout.caveats.failed_scripts);
-    let has_halted = rollout.halted_ms.is_some();
+    let has_halted = rollout.halt.at_ms.is_some();
     (is_aborted && has_halted && !nodes.is_empty() && is_watched(input.view, rollout)).then(|| {
         let text = format!("a startup script has failed on `{nodes}`");
         StandingFailure { code: Code::StartupScriptFailed, host: None, node: None, text }
@@ -119,8 +120,8 @@ fn halt_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailur
         return Vec::new();
     }
     // A reason that fails no host is never among the causes.
-    let mut causes = rollout.standing_causes();
-    causes.extend(rollout.halted.clone().filter(|why| verdict(why.code).failure.is_none()));
+    let mut causes = rollout.halt.causes.clone();
+    causes.extend(rollout.halt.reason.clone().filter(|why| verdict(why.code).failure.is_none()));
 
     let nodes = || rollout.plan.hosts.iter().flat_map(|it| &it.nodes).map(|it| &it.alias);
     // After a failed step, only the host agent knows what is missing.

@@ -196,8 +196,7 @@ impl<'a> Subscriber<'_, 'a> {
         if self.rollout.pending_losses.get(&self.object_name(topic)) == Some(&LossKind::Gone) {
             return Some(loss(self.rollout, self.node, topic, LossKind::Gone));
         }
-        let mut reasons =
-            self.rollout.waiting.iter().chain(self.rollout.halt_causes.iter().flatten());
+        let mut reasons = self.rollout.waiting.iter().chain(&self.rollout.halt.causes);
         let why =
             reasons.find(|it| it.code == Code::SubscriptionFails && it.is_about(self.node))?;
         Some(EvidenceState::Fails(why.clone(), Reaction::Wait))

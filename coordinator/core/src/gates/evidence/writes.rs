@@ -117,7 +117,7 @@ fn is_unexplained(input: &GateInput<'_>, rollout: &Rollout) -> bool {
 fn reported_failure(rollout: &Rollout) -> Option<Reason> {
     // The waits of a halt stay listed after their cause has ended.
     let is_halted = rollout.state == RolloutState::Halted;
-    let reasons = if is_halted { rollout.halt_causes.as_ref()? } else { &rollout.waiting };
+    let reasons = if is_halted { &rollout.halt.causes } else { &rollout.waiting };
     reasons.iter().find(|why| why.code == Code::WritesFail).cloned()
 }
 

@@ -244,8 +244,7 @@ fn is_provable(state: &State, failure: &Failure) -> bool {
     if failure.code == Code::StartupScriptRegressed {
         return has_script_completed_since(state, failure);
     }
-    !is_acknowledged(state, failure)
-        || !failure.codes().filter_map(|it| verdict(it).check()).any(needs_baseline)
+    !is_acknowledged(state, failure) || !verdict(failure.code).check().is_some_and(needs_baseline)
 }
 
 /// Whether a later rollout has started a host with the failed version, and no script has failed.
@@ -301,7 +300,7 @@ fn disproves(
 
     let hosts = Vec::from_iter(rollout.hosts.iter().map(|run| run.host.clone()));
     let input = GateInput { hosts: &hosts, ..*input };
-    failure.codes().filter_map(|code| verdict(code).check()).all(|gate| {
+    verdict(failure.code).check().is_none_or(|gate| {
         // Writes are not judged on a node that fails queries.
         let is_waived = (gate == Gate::MemoryLoss && accepts_more)
             || (gate == Gate::AcceptsWrites && input.is_overridden(Gate::Serves));

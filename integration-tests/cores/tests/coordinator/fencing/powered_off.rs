@@ -191,7 +191,7 @@ fn a_broken_lock_is_recorded_and_the_next_grant_needs_a_promise_or_the_attestati
         .collect();
     assert_eq!(by, ["ann"]);
     assert_eq!(world.rollout_state(), Some(RolloutState::Failed));
-    let halted = world.state.rollouts[&world.id].halted.clone().unwrap();
+    let halted = world.state.rollouts[&world.id].halt.reason.clone().unwrap();
     assert!(halted.remedy.contains("grayfin host declare-dead db2"), "{}", halted.remedy);
     // Broken is not closed: nothing new can start without its host agent.
     world.id = "r2".parse().unwrap();

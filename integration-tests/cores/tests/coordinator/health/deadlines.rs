@@ -92,7 +92,7 @@ fn a_wait_for_a_partner_is_overdue_only_when_that_stands() {
         partner.id = "r0".parse().unwrap();
         partner.cluster = "far".parse().unwrap();
         partner.state = state;
-        partner.halted = (state == RolloutState::Halted).then(|| partner.waiting[0].clone());
+        partner.halt.reason = (state == RolloutState::Halted).then(|| partner.waiting[0].clone());
         wish(&mut world, pair);
         world.state.rollouts.insert(partner.id.clone(), partner);
         assert_eq!(minute_of_notice(&mut world, &[Code::PartnerBusy]), minute);

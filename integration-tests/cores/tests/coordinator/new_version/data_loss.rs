@@ -104,7 +104,7 @@ fn a_loss_that_an_earlier_release_has_stored_counts() {
     for run in rollout["hosts"].as_array_mut().unwrap() {
         run.as_object_mut().unwrap().remove("check_failed");
     }
-    world.state = serde_json::from_value(stored).unwrap();
+    world.state = grayfin_coordinator_core::migrate(stored).unwrap();
     assert!(is_blocked(&mut world));
     assert_stands_first(&world);
     assert_eq!(world.control(ControlAction::AcknowledgeLoss), Response::Done);

@@ -186,7 +186,7 @@ fn rows_that_were_dropped_with_their_table_are_no_loss() {
         &first,
         CanaryStatus { acknowledged: 9, lost: 9, ..CanaryStatus::default() },
     );
-    assert_eq!(world.state.rollouts[&first].data_loss(), None);
+    assert_eq!(world.state.rollouts[&first].loss, None);
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn in_trouble(trouble: Trouble) -> World {
     };
     world.apply(Cmd::Reported { report });
     world.until_state(RolloutState::Halted);
-    let halted = world.state.rollouts[&world.id].halted.as_ref().unwrap();
+    let halted = world.state.rollouts[&world.id].halt.reason.as_ref().unwrap();
     assert_eq!(halted.code, Code::PackageCorrupt);
     world
 }

@@ -1,7 +1,6 @@
 //! `--override host-checks` covers what was listed, not a class of findings (S14).
 
 use grayfin_coordinator_core::{
-    State,
     state::{StagingProgress, commands::ControlAction},
     view::View,
 };
@@ -121,8 +120,8 @@ fn a_stored_override_keeps_its_meaning_and_its_rollout_continues() {
     assert!(world.start(&PlanRequest { pause_after, ..overriding() }).ready);
     world.until_state(RolloutState::Paused);
     world.steps(50);
-    world.state =
-        serde_json::from_str::<State>(include_str!("../../stored-override.json")).unwrap();
+    let stored = serde_json::from_str(include_str!("../../stored-override.json")).unwrap();
+    world.state = grayfin_coordinator_core::migrate(stored).unwrap();
     world.view = View::default();
     world.restart_coordinator();
     assert!(accepts(&world.state.rollouts[&world.id].plan, 3, "/later"));

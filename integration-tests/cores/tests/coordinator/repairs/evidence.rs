@@ -222,14 +222,15 @@ fn a_rollback_on_command_is_noted_and_blocks_nothing() {
 fn the_codes_of_a_format_15_record_become_entries() {
     let mut world = refuses_writes_and_is_restarted();
     world.abort();
-    let mut stored = serde_json::to_value(&world.state.failures[&cluster()]).unwrap();
+    let mut state = serde_json::to_value(&world.state).unwrap();
+    let stored = &mut state["failures"]["trade"];
     let record = stored["hosts"]["db2"].as_object_mut().unwrap();
     record.remove("entries");
     let mut failure = record["failure"].clone();
     failure["cause"] = "node".into();
     failure["other_codes"] = serde_json::json!([Code::WritesRefused]);
     stored["versions"] = vec![failure].into();
-    world.state.failures.insert(cluster(), serde_json::from_value(stored).unwrap());
+    world.state = grayfin_coordinator_core::migrate(state).unwrap();
 
     world.restart_coordinator();
     world.steps(5);

@@ -1,8 +1,6 @@
 //! What an abort remembers of a halt, and what clears it (S7). The order of hosts is db2, db3, db1.
 
-use grayfin_coordinator_core::{
-    Cmd, Response, StampedCmd, State, apply, state::commands::ControlAction,
-};
+use grayfin_coordinator_core::{Cmd, Response, state::commands::ControlAction};
 use grayfin_types::{
     Code,
     host::{HostFacts, MemoryObject},
@@ -24,7 +22,7 @@ use crate::{
         agent::Fault,
         model::{NEW, OLD, alias, cluster, host, version},
         probes::{FAST, ReadProber, WriteProber},
-        world::{World, hasher, request},
+        world::{World, request},
     },
 };
 
@@ -289,7 +287,7 @@ fn a_failing_node_stays_a_cause_until_a_probe_of_it_passes() {
             disturb(&mut world);
             let stands = (0..100).all(|_| {
                 world.step();
-                world.state.rollouts[&world.id].standing_causes().iter().any(|it| it.code == code)
+                world.state.rollouts[&world.id].halt.causes.iter().any(|it| it.code == code)
             });
             cleared.extend((!stands).then_some((code, name)));
         }

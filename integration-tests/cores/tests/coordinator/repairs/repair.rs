@@ -331,7 +331,7 @@ fn a_host_that_the_release_before_has_trapped_is_freed() {
     let stored: serde_json::Value =
         serde_json::from_str(include_str!("../../stored-trap.json")).unwrap();
     let mut world = World::new(3);
-    world.state = serde_json::from_value(stored["state"].clone()).unwrap();
+    world.state = grayfin_coordinator_core::migrate(stored["state"].clone()).unwrap();
     // This world counts its request IDs from the beginning.
     world.state.requests.clear();
     for (name, agent) in &mut world.agents {

@@ -1,8 +1,8 @@
 //! The list of ways out, and a machine that is gone. The order of hosts is db2, db3, db1.
 
 use grayfin_coordinator_core::{
-    Cmd, Response, StampedCmd,
-    apply::{apply, dead_hosts},
+    Cmd, Response,
+    apply::dead_hosts,
     gates::failures,
     state::{commands::ControlAction, joining::JoinCmd},
     status_view::{hosts::explain, lists},

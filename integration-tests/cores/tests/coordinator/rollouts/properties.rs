@@ -174,7 +174,7 @@ fn run(seed: u64, canary: bool, seen: &mut Sometimes) {
         let wanted = if run.phase() == HostPhase::Done { NEW } else { OLD };
         let nodes: Vec<_> = world.model.of_host(&run.host).collect();
         // After a break the host agent finished by itself, one way or the other.
-        let broken = rollout.halted.as_ref().is_some_and(|r| r.code == Code::LockBroken);
+        let broken = rollout.halt.reason.as_ref().is_some_and(|r| r.code == Code::LockBroken);
         assert!(
             broken && run.phase() == HostPhase::Failed
                 || nodes.iter().all(|n| n.version == version(wanted)),

@@ -38,7 +38,7 @@ fn restart(world: &mut World, node: &str) {
 }
 
 fn halted(world: &World) -> Code {
-    world.state.rollouts[&world.id].halted.as_ref().unwrap().code
+    world.state.rollouts[&world.id].halt.reason.as_ref().unwrap().code
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn nodes_that_are_restarted_where_the_first_host_is_prepared_halt_the_rollout() 
     restart(&mut world, "node2");
     world.until_state(RolloutState::Halted);
     assert_eq!(halted(&world), Code::StagingDisturbed);
-    let why = world.state.rollouts[&world.id].halted.clone().unwrap();
+    let why = world.state.rollouts[&world.id].halt.reason.clone().unwrap();
     assert!(why.evidence.contains("`node2` was restarted since `db2` was prepared"), "{why:?}");
     assert_eq!(told(&world), [host(2)].into(), "nobody else's nodes follow");
     let told_now = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
@@ -87,7 +87,7 @@ fn nodes_that_are_restarted_where_the_first_host_is_prepared_halt_the_rollout() 
     assert_eq!(told(&world), [host(2), host(3)].into());
     world.model.set_up(&crate::support::model::alias("node3"), false, world.now_ms);
     world.until_state(RolloutState::Halted);
-    let why = world.state.rollouts[&world.id].halted.clone().unwrap();
+    let why = world.state.rollouts[&world.id].halt.reason.clone().unwrap();
     assert!(why.evidence.contains("`node3` has ended"), "{why:?}");
 
     // The next one waits until it is up again.

@@ -378,7 +378,7 @@ fn coordinators_that_were_put_back_take_over_what_host_agents_know() {
 fn temporary_settings_stored_by_older_coordinators_are_restored() {
     let stored = include_str!("../../stored-debts.json");
     let mut world = World::new(3);
-    world.state = serde_json::from_str::<State>(stored).unwrap();
+    world.state = grayfin_coordinator_core::migrate(serde_json::from_str(stored).unwrap()).unwrap();
     world.view = View::default();
     let asked = world.state.requested_settings(&cluster());
     assert_eq!(asked.lock, Some(world.token()), "the host that is down keeps them");

@@ -705,7 +705,7 @@ impl World {
     /// Runs until the rollout halts, and returns why.
     pub(crate) fn until_halted(&mut self) -> Reason {
         self.until_state(RolloutState::Halted);
-        self.state.rollouts[&self.id].halted.clone().unwrap()
+        self.state.rollouts[&self.id].halt.reason.clone().unwrap()
     }
 
     /// The remedy, and the commands of `explain` if it leads to the ways out.

@@ -167,7 +167,7 @@ fn fails_clients(site: &DrawnSite, fault: &Fault) -> bool {
 fn is_on_duty(site: &DrawnSite) -> bool {
     let rollout = &site.world.state.rollouts[&site.world.id];
     let is_at_work =
-        !rollout.state.is_final() && (rollout.has_begun() || rollout.halted_ms.is_some());
+        !rollout.state.is_final() && (rollout.has_begun() || rollout.halt.at_ms.is_some());
     is_at_work
         || site.night.activity == Activity::WaveSoak
         || site.world.state.failed_hosts(&cluster()).next().is_some()
