@@ -10,7 +10,7 @@ use grayfin_types::{
     rollout::{RolloutState, RolloutStatus},
 };
 use lab_harness::suite::{self, CANARY, FROM, Refusal, TO, options};
-use lab_harness::{Lab, Options, Target};
+use lab_harness::{Lab, Options, Target, wait};
 use rustix::process::Signal;
 use standin::config::Role;
 use standin::faults::Kind;
@@ -55,8 +55,17 @@ async fn a_node_that_crashes_halts_the_rollout_however_quickly_it_is_back() {
         ensure!(!said.contains("says:"), "a killed process logs nothing: {said}");
         suite::print_line(&lab.cli(&["rollout", "status", &id]).await?.out);
         ensure_one_host_upgraded(lab, &hosts).await?;
-        // Longer than the report may err.
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        let tolerance_ms = u64::from(lab.options().look_interval_ms);
+        wait::until_true(
+            "an outage longer than the report may err",
+            suite::NOTICE_LIMIT,
+            || async {
+                let seen = observer.report();
+                let outage = seen.node(&data).and_then(|it| it.down.last());
+                outage.is_some_and(|it| seen.last_sample_ms > it.from_ms + 2 * tolerance_ms)
+            },
+        )
+        .await?;
         lab.restart(&node).await?;
         let after_ms = lab.reported_downtime_ms(&id, hosts[0]).await?;
         lab.ensure_outage_agrees(after_ms - before_ms, &observer, &data)?;
