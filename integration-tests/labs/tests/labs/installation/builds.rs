@@ -22,6 +22,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use grayfin_agent::{ledger::Ledger, testing::take_turn};
 use grayfin_agent_core::entries::VERSION as LEDGER_FORMAT;
+use grayfin_coordinator::raft::recover::read_offline_state;
 use grayfin_proto::wire::VERSION;
 use grayfin_types::{
     Code,
@@ -243,6 +244,77 @@ async fn the_coordinator_then_host_agents_between_two_hosts() {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn host_agents_then_a_group_of_coordinators_between_two_hosts() {
     upgraded_between_two_hosts([&AGENTS, &GROUP]).await;
+}
+
+/// A group is upgraded in a pause. One member has missed the whole rollout, or only the last commit,
+/// and the leader has an entry that no other member has.
+async fn group_upgraded_with_a_member_behind(is_far_behind: bool) {
+    in_mixed_lab(&[AGENTS, GROUP].concat(), async |lab, _| {
+        let freeze = async |reason| {
+            let period = ["--from", "2099-01-01", "--until", "2099-01-02"];
+            lab.cli(&[&["freeze", "add", "--reason", reason][..], &period].concat()).await
+        };
+        let observer = lab.observer()?;
+        let behind = lab.coordinators_except(lab.leading_coordinator().await?)[0];
+        if is_far_behind {
+            lab.stop_gracefully(&Target::Coordinator(behind)).await?;
+        }
+        let (id, ..) = alarms::pause_after_first(lab).await?;
+        lab.stop_gracefully(&Target::Coordinator(behind)).await?;
+        freeze("committed").await?.ensure_answered()?;
+
+        let leader = lab.leading_coordinator().await?;
+        let follower = lab.coordinators_except(leader).into_iter().find(|it| *it != behind);
+        let follower = follower.context("a third coordinator")?;
+        lab.stop_gracefully(&Target::Coordinator(follower)).await?;
+        ensure!(freeze("uncommitted").await?.ensure_answered().is_err(), "it had a majority");
+
+        let newer = lab.paths().bin_dir();
+        for number in [leader, behind] {
+            lab.replace(&Target::Coordinator(number), &newer).await?;
+        }
+        wait_for_one_state(lab, &[leader, behind]).await?;
+        for part in [&[Target::Coordinator(follower)][..], &AGENTS].concat() {
+            lab.replace(&part, &newer).await?;
+        }
+        lab.wait_hosts_connected().await?;
+        lab.wait_group_healthy().await?;
+        wait_for_one_state(lab, &[leader, behind, follower]).await?;
+
+        lab.steer("resume", &id).await?;
+        ends_well(lab, &id, observer).await
+    })
+    .await;
+}
+
+/// Waits until the files of these coordinators have the same state, with both freezes.
+async fn wait_for_one_state(lab: &Lab, numbers: &[u8]) -> anyhow::Result<()> {
+    let read = |number: &u8| {
+        let (file, _) = memory(lab, &Target::Coordinator(*number))?;
+        anyhow::Ok(read_offline_state(file.parent().context("a directory")?)?.0)
+    };
+    wait::until("one state with both freezes", NOTICE_LIMIT, || async {
+        let states = numbers.iter().map(read).collect::<anyhow::Result<Vec<_>>>();
+        let mut states = states.map_err(|error| format!("{error:#}"))?;
+        states.dedup();
+        let reasons = Vec::from_iter(
+            states.iter().map(|it| Vec::from_iter(it.fleet.freezes.iter().map(|it| &*it.reason))),
+        );
+        if reasons == [["committed", "uncommitted"]] { Ok(()) } else { Err(format!("{reasons:?}")) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_group_with_a_member_far_behind_and_an_uncommitted_tail() {
+    group_upgraded_with_a_member_behind(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_group_with_a_member_that_lacks_the_last_commit_and_an_uncommitted_tail() {
+    group_upgraded_with_a_member_behind(false).await;
 }
 
 /// Where a part keeps what it knows, and its log.
