@@ -198,7 +198,7 @@ impl JoiningService {
         let host_name = allowed_host.as_ref().map_or(host.name.as_str(), HostId::as_str);
         ensure_host_token_usable(record)?;
 
-        // An older host agent, or one without a name yet, sends no machine id.
+        // A host agent without a name yet sends no machine id.
         if !host.machine.is_empty() {
             let name = HostId::new(host_name).map_err(|e| refuse(e.to_string()))?;
             self.ensure_name_free(&name)?;

@@ -233,10 +233,9 @@ impl OperatorService {
         state: &State,
         by: &str,
     ) -> Result<Result<ControlAction, CmdResponse>, Status> {
-        if matches!(
-            message.action(),
-            v1::ControlAction::RetryVouching | v1::ControlAction::ResumeVouching
-        ) {
+        let takes_overrides =
+            matches!(message.action(), v1::ControlAction::Retry | v1::ControlAction::Resume);
+        if takes_overrides && !message.overrides.is_empty() {
             return self.resolve_vouch(message, state, by);
         }
 
@@ -467,7 +466,7 @@ fn vouch_request(request: &ControlRequest, by: &str) -> Result<vouching::Request
     Ok(vouching::Request {
         host: host.transpose().map_err(|e| bad_request(&e.to_string()))?,
         overrides: request.overrides.clone().into_iter().collect(),
-        resume: request.action() == v1::ControlAction::ResumeVouching,
+        resume: request.action() == v1::ControlAction::Resume,
         by: by.to_owned(),
     })
 }
@@ -486,9 +485,7 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
     Ok(match request.action() {
         v1::ControlAction::Unspecified
         | v1::ControlAction::LeaveDown
-        | v1::ControlAction::Readmit
-        | v1::ControlAction::RetryVouching
-        | v1::ControlAction::ResumeVouching => {
+        | v1::ControlAction::Readmit => {
             return Err(bad_request("the action is missing or unknown"));
         }
         v1::ControlAction::Pause => ControlAction::Pause,
@@ -505,8 +502,7 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
         v1::ControlAction::AwaitReboot => {
             ControlAction::AwaitReboot { boot_id: request.boot_id.clone() }
         }
-        v1::ControlAction::AcknowledgeHost => ControlAction::acknowledge(host()?),
-        v1::ControlAction::AcknowledgeFailure => ControlAction::AcknowledgeHost {
+        v1::ControlAction::AcknowledgeHost => ControlAction::AcknowledgeHost {
             host: host()?,
             cluster: cluster()?,
             clears_version: request.clears_version,

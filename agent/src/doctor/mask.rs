@@ -79,7 +79,7 @@ pub fn redact(
     scrubbed.host.boot_id.clear();
     scrubbed.masked = true;
     // A handler's error may quote the site's data.
-    for status in scrubbed.host.workload.iter_mut().flat_map(|it| &mut it.subscriptions) {
+    for status in &mut scrubbed.host.workload.subscriptions {
         status.last_error.clear();
     }
 
@@ -113,7 +113,7 @@ fn register_names(masks: &mut Masks, report: &DoctorReport, users: &[String], ho
     users.iter().for_each(|user| masks.register(NameKind::User, user));
     cluster.zones.iter().for_each(|zone| masks.register(NameKind::Name, &zone.name));
 
-    for job in host.workload.iter().flat_map(|it| &it.jobs) {
+    for job in &host.workload.jobs {
         masks.register(NameKind::Name, &job.id);
     }
     for object in host.known_memory() {

@@ -168,7 +168,7 @@ fn host_rows(report: &DoctorReport) -> Vec<Row> {
         plugins,
     ));
     rows.push(packages_row(host));
-    rows.extend(host.workload.iter().flat_map(workload_rows));
+    rows.extend(workload_rows(&host.workload));
 
     rows.extend(problem_rows(report));
     rows

@@ -150,10 +150,10 @@ impl Prober {
             recovery_tasks: view.recovery_tasks,
             copies_to: view.copies_to,
             raft_groups: view.raft_groups,
-            group_progress: None,
+            group_progress: Vec::new(),
             settings: view.settings,
             uses,
-            reads: None,
+            reads: Observed::Unknown("no node was queried yet".to_owned()),
             pipelines: grayfin_types::pipelines::PipelineFacts::default(),
         }
     }

@@ -264,7 +264,7 @@ impl Prober {
             // The link also fills in the temporary settings.
             temporary: None,
             traffic: None,
-            workload: None,
+            workload: grayfin_types::host::WorkloadFacts::default(),
         };
 
         self.with_workload(facts, is_full).await
@@ -287,7 +287,7 @@ impl Prober {
         if self.lists_absent_topic(&facts) {
             self.0.host_cache.state().memory = None;
         }
-        HostFacts { workload: Some(workload), ..facts }
+        HostFacts { workload, ..facts }
     }
 
     /// Refreshes the cached `volumes` setting of the running data nodes. Settings are cached for

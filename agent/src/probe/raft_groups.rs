@@ -211,7 +211,7 @@ impl Prober {
             responsive.map(|node| (&node.spec.alias, &node.spec)).collect();
         let mut progress: Vec<GroupProgress> = self.query_group_leaders(groups, &responsive).await;
         self.measure_lag(&mut progress, groups, &responsive).await;
-        ClusterFacts { group_progress: Some(progress), ..facts }
+        ClusterFacts { group_progress: progress, ..facts }
     }
 
     /// Queries every member of every group for its leader; the one named most often counts. Members

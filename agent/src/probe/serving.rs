@@ -111,10 +111,10 @@ impl Prober {
         }
         let reads = match request {
             Some(request) => Observed::Known(self.collect_reads(request, &facts).await),
-            None => Observed::Unknown("no node was queried yet".to_owned()),
+            None => facts.reads.clone(),
         };
         let pipelines = self.probe_pipelines(&facts).await;
-        ClusterFacts { reads: Some(reads), pipelines, ..facts }
+        ClusterFacts { reads, pipelines, ..facts }
     }
 
     /// A node has no process, and its next one begins without results.

@@ -99,12 +99,7 @@ fn describe_outcome(request: &ControlRequest) -> String {
         ControlAction::Pause => {
             format!("Rollout {id} pauses. The present host is finished first.")
         }
-        ControlAction::Resume => format!("Rollout {id} continues."),
-        ControlAction::Abort | ControlAction::LeaveDown => {
-            format!("Rollout {id} ends. If a host is down, it comes up first.")
-        }
-        ControlAction::Retry => format!("Rollout {id} retries."),
-        ControlAction::RetryVouching | ControlAction::ResumeVouching
+        ControlAction::Retry | ControlAction::Resume
             if request.overrides.contains_key(Gate::FailedVersion.name()) =>
         {
             format!(
@@ -112,9 +107,14 @@ fn describe_outcome(request: &ControlRequest) -> String {
                  back again."
             )
         }
-        ControlAction::RetryVouching | ControlAction::ResumeVouching => {
+        ControlAction::Retry | ControlAction::Resume if !request.overrides.is_empty() => {
             format!("Rollout {id} takes your word, for this host only.")
         }
+        ControlAction::Resume => format!("Rollout {id} continues."),
+        ControlAction::Abort | ControlAction::LeaveDown => {
+            format!("Rollout {id} ends. If a host is down, it comes up first.")
+        }
+        ControlAction::Retry => format!("Rollout {id} retries."),
         ControlAction::AcknowledgeLoss => {
             format!("The lost or unverified rows of rollout {id} no longer block its cluster.")
         }
@@ -136,12 +136,12 @@ fn describe_outcome(request: &ControlRequest) -> String {
         ControlAction::AttestPoweredOff => {
             format!("{host} counts as dead. Grayfin does not wait for it any more.")
         }
-        ControlAction::AcknowledgeFailure if request.clears_version => {
+        ControlAction::AcknowledgeHost if request.clears_version => {
             format!(
                 "{host} no longer counts as failed. Nor does a version that has failed only there."
             )
         }
-        ControlAction::AcknowledgeHost | ControlAction::AcknowledgeFailure => {
+        ControlAction::AcknowledgeHost => {
             format!("{host} no longer counts as failed. A version that has failed still does.")
         }
         ControlAction::MuteHost => format!(
@@ -157,11 +157,11 @@ pub(super) const fn action_names(action: ControlAction) -> (&'static str, &'stat
     let name = match action {
         ControlAction::Unspecified => "nothing",
         ControlAction::Pause => "pause",
-        ControlAction::Resume | ControlAction::ResumeVouching => "resume",
+        ControlAction::Resume => "resume",
         ControlAction::Abort => "abort",
-        ControlAction::Retry | ControlAction::RetryVouching => "retry",
+        ControlAction::Retry => "retry",
         ControlAction::AcknowledgeLoss => "acknowledge-loss",
-        ControlAction::AcknowledgeHost | ControlAction::AcknowledgeFailure => "host acknowledge",
+        ControlAction::AcknowledgeHost => "host acknowledge",
         ControlAction::LeaveDown => "abort --leave-down",
         ControlAction::Skip => "skip",
         ControlAction::RollbackHost => "rollback-host",

@@ -233,12 +233,9 @@ pub(crate) async fn acknowledge(
         }
     }
 
-    let is_plain = cluster.is_none() && !args.clear_version;
-    let action =
-        if is_plain { ControlAction::AcknowledgeHost } else { ControlAction::AcknowledgeFailure };
     let request = ControlRequest {
         request_id: new_request_id(),
-        action: action.into(),
+        action: ControlAction::AcknowledgeHost.into(),
         host: host.to_string(),
         cluster: cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
         clears_version: args.clear_version,

@@ -151,8 +151,7 @@ impl AbortArgs {
 }
 
 impl ResumeArgs {
-    fn to_request(&self, plain: ControlAction, vouching: ControlAction) -> ControlRequest {
-        let action = if self.overrides.is_empty() { plain } else { vouching };
+    fn to_request(&self, action: ControlAction) -> ControlRequest {
         let overrides = self.overrides.iter().map(|it| (it.gate.clone(), it.reason.clone()));
         ControlRequest {
             overrides: overrides.collect(),
@@ -200,14 +199,14 @@ pub(crate) async fn run(
             control_rollout(client, control_request(ControlAction::Pause, None), args, output).await
         }
         RolloutCommand::Resume(args) => {
-            let request = args.to_request(ControlAction::Resume, ControlAction::ResumeVouching);
+            let request = args.to_request(ControlAction::Resume);
             control_rollout(client, request, &args.action_args, output).await
         }
         RolloutCommand::Abort(args) => {
             control_rollout(client, args.to_request(), &args.action_args, output).await
         }
         RolloutCommand::Retry(args) => {
-            let request = args.to_request(ControlAction::Retry, ControlAction::RetryVouching);
+            let request = args.to_request(ControlAction::Retry);
             control_rollout(client, request, &args.action_args, output).await
         }
         RolloutCommand::Skip { action_args, host } => {

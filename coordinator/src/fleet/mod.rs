@@ -233,7 +233,7 @@ impl Fleet for FleetService {
         let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
 
-        // Normalize the selector here too: an older client sends it as it was typed.
+        // Normalize the selector here too: a client may send it as it was typed.
         let select = grayfin_proto::input::parse_selector(&message.select)
             .map_err(|why| bad_request(&why))?;
         let state = self.ctx.store.state();

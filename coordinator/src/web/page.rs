@@ -91,7 +91,7 @@ pub(crate) struct Page {
     pub(crate) is_missing: bool,
     #[serde(default)]
     pub(super) language: Language,
-    /// Of a report, for `--json`. Older coordinators send none.
+    /// Of a report, for `--json`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) summary: Option<serde_json::Value>,
 }

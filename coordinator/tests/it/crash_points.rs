@@ -257,7 +257,7 @@ fn a_coordinator_that_ends_before_and_after_each_kind_of_commit_goes_on() {
         raft::fail_points().into_iter().filter(|place| !elsewhere(place)).collect();
     let site = CoordinatorMachine::new();
     common::process(async {
-        let world = std::sync::Arc::new(World::new(&["db1", "db2", "db3"]).with_read_probe());
+        let world = std::sync::Arc::new(World::new(&["db1", "db2", "db3"]).with_standbys());
         let fakes = fakes(&world, &site.pki, site.port);
         let _playing = play(&fakes);
         let operator = Operator::new(&site.pki, site.port, PATIENCE);

@@ -44,8 +44,8 @@ pub struct World {
     machines: Mutex<BTreeMap<HostId, HostState>>,
     /// The most hosts that ever had a node down at the same time.
     pub down_at_once: Mutex<usize>,
-    /// Whether its host agents know the read probe.
-    probes_reads: bool,
+    /// Whether it replicates to other clusters.
+    has_standbys: bool,
 }
 
 pub fn host(name: &str) -> HostId {
@@ -64,13 +64,13 @@ impl World {
             cluster: cluster.parse().unwrap(),
             machines: Mutex::new(hosts.iter().map(|h| (host(h), machine.clone())).collect()),
             down_at_once: Mutex::new(0),
-            probes_reads: false,
+            has_standbys: false,
         }
     }
 
-    /// Every data node that is up answers the read probe.
-    pub fn with_read_probe(self) -> Self {
-        Self { probes_reads: true, ..self }
+    /// Each upgraded data node brings a standby cluster.
+    pub fn with_standbys(self) -> Self {
+        Self { has_standbys: true, ..self }
     }
 
     pub fn hosts(&self) -> Vec<HostId> {
@@ -144,7 +144,7 @@ impl World {
             }],
             settings: Observed::Known(SettingsFacts::from_values(machine.settings)),
             temporary: Some(temporary),
-            workload: Some(one_subscription()),
+            workload: one_subscription(),
             ..fakes::host(&self.cluster, host)
         }
     }
@@ -177,7 +177,7 @@ impl World {
         // command, whose fail point then ends the coordinator first.
         let standbys: Vec<Pipeline> = nodes
             .iter()
-            .filter(|n| self.probes_reads && n.spec.role == NodeRole::DataNode)
+            .filter(|n| self.has_standbys && n.spec.role == NodeRole::DataNode)
             .filter(|n| n.version.known().is_some_and(|it| it.to_string() == NEW))
             .map(|n| {
                 Pipeline::new(
@@ -227,14 +227,7 @@ impl fake_agent::World for World {
     fn cluster_facts(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts {
         let facts = self.cluster_facts(from, asked.chunks);
         let probe = documents::read::<ReadProbe>("ReadProbe", asked.read_probe.as_ref()).ok();
-        let reads = probe.filter(|_| self.probes_reads).map(|probe| {
-            let nodes = facts.nodes.known().into_iter().flatten();
-            let nodes = nodes.filter(|node| node.up && node.spec.role == NodeRole::DataNode);
-            let results = ProbeResults { successes: WINDOW, ..ProbeResults::NONE };
-            let nodes = nodes.map(|node| (node.spec.alias.clone(), results.clone())).collect();
-            Observed::Known(ReadFacts { rollout: probe.rollout, nodes, lacks_table: false })
-        });
-        ClusterFacts { requested_at_ms: Some(asked.asked_ms), reads, ..facts }
+        ClusterFacts { requested_at_ms: Some(asked.asked_ms), ..fakes::with_reads(facts, probe) }
     }
 }
 

@@ -14,9 +14,12 @@ use grayfin_types::{
     ClusterId, Generation, HostId, LedgerId, Token,
     cluster::ClusterFacts,
     host::{AgentStatus, HostFacts, LicenceFacts, NodeFacts, NodeSpec, ProcessState},
+    ids::NodeRole,
     known_problems::SettingsFacts,
+    plan::ReadProbe,
     proofs::FeaturesInUse,
     reason::Observed,
+    serving::{ProbeResults, ReadFacts, WINDOW},
 };
 pub use library::shared_library;
 pub use ports::{ensure_free, free_port};
@@ -79,7 +82,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         pending_settings: Some(Observed::Known(Vec::new())),
         uncompared_nodes: Vec::new(),
         preloaded_plugins: Vec::new(),
-        workload: Some(grayfin_types::host::WorkloadFacts::default()),
+        workload: grayfin_types::host::WorkloadFacts::default(),
         problems: Vec::new(),
         notes: Vec::new(),
         other_tools: Vec::new(),
@@ -130,11 +133,24 @@ pub fn cluster(cluster: &ClusterId, seen_from: &HostId) -> ClusterFacts {
         recovery_tasks: Observed::Known(0),
         copies_to: Vec::new(),
         raft_groups: Observed::Known(Vec::new()),
-        group_progress: None,
+        group_progress: Vec::new(),
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         uses: Observed::Known(FeaturesInUse::default()),
-        reads: None,
+        reads: not_faked(),
         scan_running_ms: None,
         pipelines: grayfin_types::pipelines::PipelineFacts::default(),
+    }
+}
+
+/// Adds the results of a read probe, which every data node that is up has passed.
+pub fn with_reads(facts: ClusterFacts, probe: Option<ReadProbe>) -> ClusterFacts {
+    let Some(ReadProbe { rollout, .. }) = probe else { return facts };
+    let nodes = facts.nodes.known().into_iter().flatten();
+    let nodes = nodes.filter(|node| node.up && node.spec.role == NodeRole::DataNode);
+    let results = ProbeResults { successes: WINDOW, ..ProbeResults::NONE };
+    let nodes = nodes.map(|node| (node.spec.alias.clone(), results.clone())).collect();
+    ClusterFacts {
+        reads: Observed::Known(ReadFacts { rollout, nodes, lacks_table: false }),
+        ..facts
     }
 }

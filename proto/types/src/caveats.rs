@@ -22,6 +22,7 @@ pub enum Exemption {
     NoCanaryRows,
     NoCanaryTable,
     CanaryEnded,
+    /// Only rollouts of earlier releases have this, and the next.
     OldObserver,
     OldWriter,
     NotProbed,
@@ -57,7 +58,7 @@ impl Exemption {
             Self::Unconfirmed => "a probe has not passed, and is repeated",
             Self::FailedBefore => "no old node answers queries either",
             Self::NodeUnavailable => "a node is down, or fails queries",
-            Self::Unreadable => "an answer cannot be read, or a host agent is too old",
+            Self::Unreadable => "an answer cannot be read",
             Self::LoginRefused => "a follower controller refuses the login, and lists no batch job",
             Self::Inconclusive => "the results kept changing",
             Self::Overridden => "an operator has overridden it",

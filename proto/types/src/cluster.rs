@@ -90,20 +90,18 @@ pub struct ClusterFacts {
     pub copies_to: Vec<(NodeAlias, u64)>,
     /// Raft groups of data nodes.
     pub raft_groups: Observed<Vec<RaftGroup>>,
-    /// The replication progress of those groups' members. `None` if it was not queried, as by host
-    /// agents that predate this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub group_progress: Option<Vec<GroupProgress>>,
+    /// The replication progress of those groups' members. Empty while the groups or the nodes are unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub group_progress: Vec<GroupProgress>,
     /// What the live `cluster.cfg` says for data and compute nodes: they start with it next time.
-    #[serde(default = "SettingsFacts::not_reported")]
+    #[serde(default = "Observed::not_reported")]
     pub settings: Observed<SettingsFacts>,
     /// The DolphinDB features that the cluster uses.
-    #[serde(default = "FeaturesInUse::not_reported")]
+    #[serde(default = "Observed::not_reported")]
     pub uses: Observed<FeaturesInUse>,
-    /// Whether data and compute nodes answer queries. Unknown if that was not asked; `None` from
-    /// host agents that predate this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reads: Option<Observed<ReadFacts>>,
+    /// Whether data and compute nodes answer queries. Unknown if that was not asked.
+    #[serde(default = "Observed::not_reported")]
+    pub reads: Observed<ReadFacts>,
     /// Only the observer's probe has them.
     #[serde(default, skip_serializing_if = "PipelineFacts::is_empty")]
     pub pipelines: PipelineFacts,
@@ -190,8 +188,7 @@ pub struct UnsettledChunk {
     pub state: ChunkState,
     /// Its newest version.
     pub version: i64,
-    /// Its replica count. For a `COMPLETE` chunk only current replicas on running nodes count;
-    /// older host agents report the controller's count.
+    /// Its replica count. For a `COMPLETE` chunk only current replicas on running nodes count.
     pub replica_count: u32,
 }
 
@@ -278,8 +275,7 @@ pub struct ChunkFacts {
     pub unsettled: Vec<UnsettledChunk>,
     /// There were more unsettled ones than listed.
     pub truncated: bool,
-    /// How many have too few replicas, whether they are listed or not; none from older host
-    /// agents, and where the factor is unknown.
+    /// How many have too few replicas, whether they are listed or not; none where the factor is unknown.
     #[serde(rename = "short", default, skip_serializing_if = "Option::is_none")]
     pub under_replicated: Option<UnderReplicatedChunks>,
     /// How long the scan took, in milliseconds.

@@ -71,8 +71,7 @@ impl CheckReport {
 }
 
 impl EventBody {
-    /// The result of the site check, if the event has nothing else. It is no kind of its own, which
-    /// older clients could not read.
+    /// The result of the site check, if the event has nothing else.
     pub fn site_check(&self) -> Option<&CheckReport> {
         let Self::Gates { findings, .. } = self else { return None };
         findings.first().filter(|it| findings.len() == 1 && it.gate == CheckName::SiteCheck)

@@ -120,7 +120,7 @@ pub struct NodeFacts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_exit: Option<ProcessIdentity>,
     /// For a controller or DolphinDB agent without a process: the command with which root starts
-    /// it, in any directory. Empty if its account is unknown, and from older host agents.
+    /// it, in any directory. Empty if its account is unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub start_command: String,
 }
@@ -435,7 +435,7 @@ pub struct AgentStatus {
     /// The tool that this lock is for, if it is a turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lent_to: Option<String>,
-    /// Its wall clock when it sent this, milliseconds since 1970. Older host agents send none.
+    /// Its wall clock when it sent this, milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall_ms: Option<u64>,
 }
@@ -466,7 +466,7 @@ pub struct HostFacts {
     /// The executable and libraries whose content is not what a node runs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub replaced_files: BTreeSet<String>,
-    /// As of the last full probe for a package that is on the host. `None` from older host agents.
+    /// As of the last full probe for a package that is on the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edited_files: Option<Observed<EditedFiles>>,
     /// `native` or `script`.
@@ -475,8 +475,7 @@ pub struct HostFacts {
     pub nodes: Vec<NodeFacts>,
     /// All nodes of the cluster, as this host's configuration files name them.
     pub configured: Vec<NodeSpec>,
-    /// The path of `cluster.nodes`. `None` if the host uses the live list, and from older host
-    /// agents.
+    /// The path of `cluster.nodes`. `None` if the host uses the live list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes_file: Option<String>,
     /// Digest of the normalised `cluster.nodes`: equal on all hosts.
@@ -493,22 +492,20 @@ pub struct HostFacts {
     pub plugins: Observed<Vec<(String, String)>>,
     /// What lives only in memory on this host's nodes.
     pub memory: Observed<Vec<MemoryObject>>,
-    /// What was read all the same, if `memory` is unknown. Older host agents discard it.
+    /// What was read all the same, if `memory` is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial_memory: Option<MemoryInventory>,
     /// See [`MemoryInventory::unchecked_controllers`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked_controllers: Vec<NodeAlias>,
-    /// The data and compute nodes that run no startup script, as of the last full probe. `None`
-    /// from older host agents.
+    /// The data and compute nodes that run no startup script, as of the last full probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes_without_script: Option<BTreeSet<NodeAlias>>,
-    /// The rollouts of which this host has the canary's journals. `None` from older host agents, or
-    /// if they cannot be listed.
+    /// The rollouts of which this host has the canary's journals. `None` if they cannot be listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary_journals: Option<BTreeSet<crate::RolloutId>>,
     /// What this host's nodes are configured with, as far as upgrades depend on it.
-    #[serde(default = "SettingsFacts::not_reported")]
+    #[serde(default = "Observed::not_reported")]
     pub settings: Observed<SettingsFacts>,
     /// What the next start of this host's nodes would change, as of the last full probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -519,13 +516,11 @@ pub struct HostFacts {
     /// The plugins that its nodes would preload, as of the last full probe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preloaded_plugins: Vec<String>,
-    /// Of each running node whose configuration the last full probe could read. Empty from older
-    /// host agents.
+    /// Of each running node whose configuration the last full probe could read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub orca_settings: Vec<OrcaSetting>,
-    /// `None` from older host agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub workload: Option<WorkloadFacts>,
+    #[serde(default)]
+    pub workload: WorkloadFacts,
     /// What is wrong.
     pub problems: Vec<Problem>,
     /// Warnings worth knowing before nodes are restarted. They block nothing.
@@ -537,8 +532,7 @@ pub struct HostFacts {
     /// Why its host agent cannot log in, if no single host is the cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_failure: Option<String>,
-    /// The temporary settings of this host's controller; `None` until it was queried, and from a
-    /// host agent that predates this field.
+    /// The temporary settings of this host's controller; `None` until it was queried.
     #[serde(default)]
     pub temporary: Option<TemporaryFacts>,
     /// `None` without the hook `admit`.

@@ -110,7 +110,7 @@ pub enum ReportKind {
         /// Units that systemd stopped together with a node, and that are still down.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         units_down: Vec<String>,
-        /// The processes that the step `join` has verified. Older host agents do not report them.
+        /// The processes that the step `join` has verified.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         processes: Option<Processes>,
         /// The memory-only objects that were absent: for `quiesce` before the stop, for `join`

@@ -93,7 +93,7 @@ impl Pipeline {
     }
 }
 
-/// Each is `None` if the cluster does not use it, and from older host agents.
+/// Each is `None` if the cluster does not use it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PipelineFacts {

@@ -624,7 +624,7 @@ pub struct PlanRequest {
     /// The requester; set by the coordinator from the certificate.
     #[serde(default)]
     pub by: String,
-    /// `grayfin turn`. It has no `target`, so older coordinators refuse it.
+    /// `grayfin turn`. It has no `target`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
     /// A fleet rollout asks. Its overrides were given for all its clusters in advance, so they

@@ -190,7 +190,7 @@ pub struct CanaryStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub engines: Vec<EngineRows>,
     /// The writes through the data nodes that the coordinator has named. Only a running writer
-    /// reports them, and only if its host agent is new enough.
+    /// reports them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<BTreeMap<NodeAlias, ProbeResults>>,
     /// The writer found its table gone after rows were acknowledged, and made it again. Only a

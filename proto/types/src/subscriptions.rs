@@ -61,7 +61,7 @@ pub struct SubscriptionStatus {
     /// Empty while it is healthy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub last_error: String,
-    /// `None` from older host agents, and if batches hide it and its publisher does not answer.
+    /// `None` if batches hide it and its publisher does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<Flow>,
 }

@@ -48,7 +48,7 @@ async fn each_node_is_queried_itself_and_at_most_once_a_second() {
     }
     // While a host is down nothing is asked, and the results from before do not count afterwards.
     let facts = cluster.prober.observe_cluster(false, None, None).await;
-    assert!(matches!(facts.reads, Some(Observed::Unknown(_))), "{:?}", facts.reads);
+    assert!(matches!(facts.reads, Observed::Unknown(_)), "{:?}", facts.reads);
     assert_eq!(probe(&cluster, &request).await[1].failing(), None);
 }
 

@@ -39,7 +39,7 @@ fn choice(ctx: &Context) -> Option<EditChoice> {
     ctx.plan().edits.as_ref()?.choice
 }
 
-/// Whether the operator has agreed to lose this edit. An older coordinator cannot ask.
+/// Whether the operator has agreed to lose this edit. The plan of an earlier release names none.
 fn may_replace(ctx: &Context, path: &str, kind: EditKind) -> bool {
     let is_named = planned_edits(ctx).is_some_and(|it| it.files.get(path) == Some(&kind));
     !kind.needs_choice() || is_named || ctx.plan().edits.is_none()
@@ -116,7 +116,6 @@ pub(in crate::steps) fn ensure_edits_named(
         "the package would replace edits that the plan does not name: {files}. Undo them and \
          retry, or read a new plan: {commands}"
     );
-    // Use a general error code: older clients would compute a wrong event hash for a new code.
     Err(StepError::new(Code::UpgradeFailed, message))
 }
 

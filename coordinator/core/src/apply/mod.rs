@@ -346,7 +346,7 @@ impl<'a> Applier<'a> {
         self.emit_waits(id);
     }
 
-    /// Older clients know alarms and deadlines only as reasons of a wait.
+    /// The log has alarms and deadlines as reasons of a wait.
     pub(crate) fn emit_waits(&mut self, id: &RolloutId) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
         let reasons = deadlines::shown_waits(self.state, rollout, rollout.waiting.clone());

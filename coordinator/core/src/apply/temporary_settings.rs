@@ -241,7 +241,7 @@ fn why_unconfirmed(registration: &Registration, fresh_facts: Option<&HostFacts>)
     }
     let Some(facts) = fresh_facts else { return "its host agent is not connected".to_owned() };
     let Some(report) = &facts.temporary else {
-        return "its host agent is too old for that".to_owned();
+        return "its controller was not queried yet".to_owned();
     };
     report.problem.clone().unwrap_or_else(|| "it is being told".to_owned())
 }

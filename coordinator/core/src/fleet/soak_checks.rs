@@ -105,6 +105,5 @@ fn is_decided(health: &Health<'_>) -> bool {
 
 fn lasting_exemption(row: &ServingNode<'_>) -> Option<Exemption> {
     let ProbeState::NotChecked(why) = row.queries else { return None };
-    matches!(why, Exemption::CanaryOff | Exemption::NoCanaryTable | Exemption::OldObserver)
-        .then_some(why)
+    matches!(why, Exemption::CanaryOff | Exemption::NoCanaryTable).then_some(why)
 }

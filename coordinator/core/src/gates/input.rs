@@ -228,7 +228,7 @@ impl<'a> GateInput<'a> {
     }
 
     pub(crate) fn workload(&self, host: &HostId) -> Option<&'a WorkloadFacts> {
-        self.host_facts(host).ok()?.workload.as_ref()
+        self.host_facts(host).ok().map(|it| &it.workload)
     }
 
     /// What the next start would change on a host, as far as that is known.

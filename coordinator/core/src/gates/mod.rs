@@ -464,7 +464,7 @@ enum GateScope {
     /// Clusters with a failed host, whatever the rollout.
     FailedHosts,
     /// Clusters that have seen the coordinators go back in time. Elsewhere a pass would claim too
-    /// much: older host agents cannot tell.
+    /// much: not every rewind is noticed.
     Rewound,
     /// Rollouts of a cluster in which a host has the hook `admit`.
     TrafficHooks,

@@ -338,12 +338,10 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
 
     /// Whether a halt or a failed host has this failure. One that names no node is that of all.
     fn is_on_record(&self, node: &NodeAlias, fault: ClientFault) -> bool {
-        // An older writer can only show that some node accepts its rows.
-        let is_disproved = self.writes == Err(Exemption::OldWriter) && self.facts.do_writes_work();
         let mut records = self.facts.failures.iter();
         records.any(|record| {
             ClientFault::of_record(record) == Some(fault)
-                && record.node.as_ref().map_or(!is_disproved, |it| it == node)
+                && record.node.as_ref().is_none_or(|it| it == node)
         })
     }
 
@@ -480,14 +478,12 @@ fn read_results<'a>(
                     && probe.canary.has_same_table(&state.queried_canary(cluster))
             })
     };
-    let reads = facts.observed.map(|it| it.reads.as_ref());
     let active = state.active_rollout(cluster);
-    match reads.flatten().and_then(|it| it.known()).filter(counts) {
+    match facts.observed.and_then(|it| it.reads.known()).filter(counts) {
         Some(reads) if reads.lacks_table => Err(Exemption::NoCanaryTable),
         Some(reads) => Ok(&reads.nodes),
         None if active.is_none() && facts.observed.is_none() => Err(Exemption::NotProbed),
         None if state.queried_canary(cluster) == CanarySpec::Off => Err(Exemption::CanaryOff),
-        None if reads == Some(None) => Err(Exemption::OldObserver),
         None if active.is_some_and(Rollout::do_probes_rest) => Err(Exemption::Resting),
         None => Err(Exemption::NotProbed),
     }

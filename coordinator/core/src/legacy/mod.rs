@@ -1,6 +1,5 @@
 //! What exists only for older states. `docs/develop/adding.md` explains the marks.
 
 pub(crate) mod migrate;
-pub(crate) mod peers;
 pub(crate) mod state;
 pub(crate) mod text;

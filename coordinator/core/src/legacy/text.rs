@@ -1,8 +1,6 @@
 //! Facts that are stored or sent only inside a text. Rewording it takes a new format, with a field
 //! for the fact.
 
-use grayfin_types::serving::ReadFacts;
-
 /// The first sentence of a staging failure is the finding; the rest is its remedy.
 ///
 /// Needed up to format 15.
@@ -29,13 +27,4 @@ pub(crate) fn promises_automatic_end(remedy: &str) -> bool {
 /// Needed up to format 18.
 pub(crate) fn names_command(remedy: &str, command: &str) -> bool {
     remedy.contains(command)
-}
-
-/// An older host agent reports a missing table as a failed query.
-///
-/// Needed up to format 17.
-pub(crate) fn lacks_canary_table(reads: &ReadFacts) -> bool {
-    let mut failures = reads.nodes.values().filter_map(|it| it.failure.as_ref());
-    reads.nodes.values().all(|it| it.successes == 0)
-        && failures.any(|it| it.error == "it does not find the canary's table")
 }

@@ -15,7 +15,7 @@ use grayfin_types::{
 use crate::{
     gates::{
         GateInput, GatePhase,
-        evidence::{subscriptions, writes::is_old_writer},
+        evidence::subscriptions,
         new_version::{
             latency::{Speed, current_speeds, judge},
             serving::{Unjudged, not_judged},
@@ -80,7 +80,7 @@ pub(super) fn build(
     rows.truncate(ROWS_MAX);
     rows.extend(control_row(rollout, &shown_probes));
 
-    let mut notes = table_notes(rollout, &shown_probes, omitted, is_current);
+    let mut notes = table_notes(rollout, omitted, is_current);
     let hosts = rollout.upgraded_hosts().map(|run| &run.host);
     notes.extend(input.and_then(|input| subscriptions::unjudged_note(&input, hosts)));
     Some(Comparison { rows, notes })
@@ -140,24 +140,14 @@ fn upgraded_row(
     }
 }
 
-/// Says what the table lacks: current figures, `omitted` rows, or probes of writes.
-fn table_notes(
-    rollout: &Rollout,
-    probes: &ProbeSnapshot,
-    omitted: usize,
-    is_current: bool,
-) -> Vec<String> {
+/// Says what the table lacks: current figures, or `omitted` rows.
+fn table_notes(rollout: &Rollout, omitted: usize, is_current: bool) -> Vec<String> {
     let mut notes = Vec::new();
     if !is_current && rollout.probes_after.is_some() {
         notes.push("these figures are from the last check, and not current".to_owned());
     }
     if omitted > 0 {
         notes.push(format!("not listed: {}", pluralize(omitted, "node")));
-    }
-    let has_old_writer = rollout.canary.writers.last().is_some_and(|it| is_old_writer(&it.status))
-        || rollout.caveats.not_checked.contains_key(&Exemption::OldWriter);
-    if has_old_writer && probes.refusing_writes.is_none() && !probes.upgraded.is_empty() {
-        notes.push(format!("writes are {}", not_judged(Exemption::OldWriter.describe())));
     }
     notes
 }

@@ -115,9 +115,6 @@ impl ClusterView {
             let since_ms = observer.leaderless_since_ms.unwrap_or(now_ms);
             observer.leaderless_since_ms = facts.leader.known().is_none().then_some(since_ms);
         }
-        if let Some(Observed::Known(reads)) = &mut facts.reads {
-            reads.lacks_table |= legacy::text::lacks_canary_table(reads);
-        }
         self.record_votes(&facts, now_ms);
         if facts.leader.known().is_none() {
             self.leaderless_ms = Some(now_ms);
@@ -278,8 +275,7 @@ impl View {
                  them so far",
                 lists_by_host.len()
             ),
-            "the others do it automatically, one after the other; one that is older than the \
-             coordinator cannot: upgrade it",
+            "the others do it automatically, one after the other",
         ))
     }
 
@@ -558,7 +554,7 @@ pub(crate) fn under_replicated(chunks: &ChunkFacts, factor: u32) -> Vec<&Unsettl
 /// Returns whether more chunks are under-replicated than the coordinators list themselves.
 pub(crate) fn exceeds_baseline_max(chunks: &ChunkFacts, factor: u32, max: u32) -> bool {
     let listed = under_replicated(chunks, factor).len() as u64;
-    // Older host agents do not count those that they do not list.
+    // A scan that did not know the factor has not counted those that it does not list.
     let all_listed = chunks
         .under_replicated
         .as_ref()

@@ -470,7 +470,7 @@ impl Repair<'_> {
             WayStep::AcknowledgeHost { host, clears_version, .. } => ControlRequest {
                 cluster: self.request.cluster.to_string(),
                 clears_version: *clears_version,
-                ..control::control_request(ControlAction::AcknowledgeFailure, Some(host))
+                ..control::control_request(ControlAction::AcknowledgeHost, Some(host))
             },
             WayStep::AddPackage | WayStep::Start(_) => return None,
         };

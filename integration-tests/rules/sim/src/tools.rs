@@ -62,8 +62,6 @@ struct Tool {
     host: usize,
     /// The boot in which it began, if it runs on that host.
     local: Option<u64>,
-    /// An older client: it sends no boot ID, and is silent while the job runs.
-    older: bool,
     /// It was given `--reboots`.
     reboots: bool,
     /// With that, the host's boot ID before the job.
@@ -89,7 +87,6 @@ impl Tools {
         let tool = |_| Tool {
             host: dice.index(hosts),
             local: dice.percent(30).then_some(0),
-            older: dice.percent(20),
             reboots: false,
             boot_id: String::new(),
             exits_ms: 0,
@@ -104,7 +101,7 @@ impl Tools {
         let mut all: Vec<Tool> = (0..count).map(tool).collect();
         let mut options = Rng::new(seed ^ STREAM.reverse_bits());
         for tool in &mut all {
-            tool.reboots = !tool.older && options.percent(25);
+            tool.reboots = options.percent(25);
         }
         Self { dice, all, next_poll_ms: 0 }
     }
@@ -207,8 +204,8 @@ impl World {
         let turn = MaintenanceTurn {
             host: self.agents[h].id.clone(),
             tool: NAME.to_owned(),
-            boot_id: (!tool.older).then_some(boot_id),
-            renews: !tool.older,
+            boot_id: Some(boot_id),
+            renews: true,
             reboots: tool.reboots,
         };
         let request =
@@ -290,9 +287,7 @@ impl World {
     }
 
     fn attend_job(&mut self, tool: &mut Tool) {
-        if !tool.older {
-            self.renew_turn(tool);
-        }
+        self.renew_turn(tool);
         let exit = match self.tools.dice.roll(200) {
             _ if tool.job_ends_ms.min(tool.exits_ms) <= self.now_ms => ToolExit::Code(0),
             0 => {
@@ -300,9 +295,8 @@ impl World {
                 tool.client = Client::Gone;
                 return;
             }
-            // An older client gives the turn back after a signal, and no coordinator can tell.
-            1 if !tool.older => ToolExit::Signalled,
-            2 if !tool.older => ToolExit::Code(255),
+            1 => ToolExit::Signalled,
+            2 => ToolExit::Code(255),
             _ => return,
         };
         self.log_trace(|w| format!("the command for {} ends: {exit:?}", w.agents[tool.host].id));

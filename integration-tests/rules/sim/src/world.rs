@@ -365,7 +365,9 @@ impl World {
             let rollout = state.active_rollout(&self.cluster.id);
             let wanted =
                 rollout.and_then(|it| replica.view.baseline_request(it, &self.agents[h].id));
-            let mut facts = cluster_facts(&self.cluster, &self.agents[h].id, look, blur);
+            let facts = cluster_facts(&self.cluster, &self.agents[h].id, look, blur);
+            let mut facts =
+                fakes::with_reads(facts, replica.view.read_probe(state, &self.cluster.id));
             if let Some(wanted) = wanted {
                 self.add_baseline(h, &mut facts, wanted);
             }

@@ -7,9 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::{
     CheckName,
     host::{LIVE_CONFIG, PendingSetting},
-    known_problems::SettingsFacts,
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
-    proofs::{EvidenceKind, FeaturesInUse},
+    proofs::EvidenceKind,
     reason::{CheckReport, Observed, Reason},
     temporary_settings::TemporarySetting,
 };
@@ -26,23 +25,12 @@ pub struct LegacySettingOrder {
     pub pay: bool,
 }
 
-impl SettingsFacts {
-    /// The default for host agents that are too old to report settings.
+impl<T> Observed<T> {
+    /// For a fact that the saved report of an earlier `doctor` lacks.
     ///
-    /// Needed up to format 2.
-    pub(crate) fn not_reported() -> Observed<Self> {
-        Observed::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
-    }
-}
-
-impl FeaturesInUse {
-    /// The default for host agents that are too old to report the features in use.
-    ///
-    /// Needed up to format 8.
-    pub(crate) fn not_reported() -> Observed<Self> {
-        Observed::Unknown(
-            "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
-        )
+    /// Needed up to format 11.
+    pub(crate) fn not_reported() -> Self {
+        Self::Unknown("the report was saved by a release that did not read this".to_owned())
     }
 }
 

@@ -47,7 +47,7 @@ pub struct CanaryOrder {
     /// What to write.
     pub spec: CanarySpec,
     /// The rollout waits: write a row now and then instead of the spec's rate. A start with the
-    /// epoch of a running writer only changes this. Older host agents ignore it.
+    /// epoch of a running writer only changes this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub idle: bool,
     /// This is the rollout's first writer: it first removes the rows of earlier rollouts from the

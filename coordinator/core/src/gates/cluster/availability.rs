@@ -115,9 +115,6 @@ pub(in crate::gates) fn raft_groups(input: &GateInput<'_>) -> GateResult {
 pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let groups = input.require_known(&facts.raft_groups, "the list of Raft groups")?;
-    if !groups.is_empty() && facts.group_progress.is_none() {
-        return Ok(GateVerdict::unjudged("the host agent that probes the cluster is too old"));
-    }
 
     let alive = input.live_nodes()?;
     // The failed members of the next host go down with it anyway.
@@ -125,7 +122,7 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let leaving = &input.unstable_nodes() & &host_nodes;
 
     let mut verdict = GateVerdict::default();
-    for progress in facts.group_progress.iter().flatten() {
+    for progress in &facts.group_progress {
         let group =
             groups.iter().find(|group| (&group.kind, &group.id) == (&progress.kind, &progress.id));
         let members = group.map_or(&[][..], |group| &group.members);

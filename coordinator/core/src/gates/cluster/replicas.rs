@@ -225,10 +225,7 @@ fn check_before_baseline(
     let listed = short_chunks.len() as u64;
     let total = chunks.under_replicated.as_ref().map_or(listed, |it| it.chunks.max(listed));
 
-    if chunks.under_replicated.is_none() && exceeds_baseline_max(chunks, factor, max) {
-        let example = short_chunks.first().map_or("", |chunk| &chunk.path);
-        verdict.block(legacy::peers::too_old_for_chunk_list(example, total, factor, max));
-    } else if total > 0 {
+    if total > 0 {
         let (verb, need_phrase) =
             if total == 1 { ("has", "it needs") } else { ("have", "they need") };
         let have_phrase = if total == 1 { "it has" } else { "they have" };

@@ -102,8 +102,7 @@ pub(crate) fn are_all_listed(facts: &HostFacts, node: &NodeAlias) -> bool {
         || facts.partial_memory.as_ref().is_some_and(|inventory| {
             !inventory.gaps.iter().any(|it| it.node == *node && it.kind == ObjectKind::Subscription)
         });
-    let is_sampled =
-        facts.workload.as_ref().is_some_and(|it| !it.unread_subscriptions.contains(node));
+    let is_sampled = !facts.workload.unread_subscriptions.contains(node);
     is_running(facts, node) && is_in_inventory && is_sampled
 }
 
@@ -312,17 +311,12 @@ pub(crate) fn unjudged_note<'a>(
             .iter()
             .filter(|it| it.kind == ObjectKind::Subscription)
             .map(|it| &it.node);
-        let is_unread = |node: &&NodeAlias| {
-            facts.workload.as_ref().is_none_or(|it| it.unread_subscriptions.contains(*node))
-        };
+        let is_unread = |node: &&NodeAlias| facts.workload.unread_subscriptions.contains(*node);
         nodes.extend(subscribers.filter(is_unread).map(NodeAlias::as_str));
     }
     let nodes = Vec::from_iter(nodes).join(", ");
     (!nodes.is_empty()).then(|| {
-        format!(
-            "the subscriptions of `{nodes}` are not judged: their counters cannot be read, or the \
-             host agent is too old"
-        )
+        format!("the subscriptions of `{nodes}` are not judged: their counters cannot be read")
     })
 }
 

@@ -135,14 +135,8 @@ pub(crate) fn write_results<'a>(
     match &status.nodes {
         Some(nodes) if fresh.is_some() => Ok(nodes),
         Some(_) => Ok(&NONE),
-        None if is_old_writer(status) => Err(Unjudged::Never(Exemption::OldWriter)),
         None => Err(Unjudged::Never(Exemption::NotProbed)),
     }
-}
-
-/// Whether the writer runs, and reports on no node. A stopped or broken one shows no version.
-pub(crate) fn is_old_writer(status: &CanaryStatus) -> bool {
-    status.nodes.is_none() && status.state != CanaryState::Ended && !status.writer_broken
 }
 
 /// A node that fails queries fails writes too. The check `serves` judges it, so that one override

@@ -99,11 +99,8 @@ fn read_facts<'a>(input: &GateInput<'a>) -> Result<&'a ReadFacts, Unjudged> {
         input.rollout.map(|rollout| rollout.id.clone())
     };
 
-    let reads = match &input.cluster_facts()?.reads {
-        Some(Observed::Known(reads)) if reads.rollout == requester => reads,
-        Some(Observed::Known(_) | Observed::Unknown(_)) => return Err(missing_reads(input)),
-        None => return Err(Unjudged::Never(Exemption::OldObserver)),
-    };
+    let reads = input.cluster_facts()?.reads.known().filter(|it| it.rollout == requester);
+    let reads = reads.ok_or_else(|| missing_reads(input))?;
     // With rows, the table did exist: the nodes must find it. A plan notes nothing about it.
     if reads.lacks_table && input.rollout.is_some_and(|it| !input.view.has_canary_rows(it)) {
         return Err(Unjudged::Never(Exemption::NoCanaryTable));

@@ -46,7 +46,7 @@ impl Kind {
         match self.facts(input) {
             Some(Observed::Known(pipelines)) => Ok(pipelines),
             Some(Observed::Unknown(why)) => Err(why),
-            None => Err("DolphinDB does not report it, or the host agent is too old"),
+            None => Err("DolphinDB does not report it"),
         }
     }
 

@@ -73,25 +73,9 @@ fn awaited_jobs(jobs: &[ScheduledJob], from_ms: u64, downtime_ms: u64) -> Vec<&S
 }
 
 fn unjudged_note(input: &GateInput<'_>, hosts: &[HostId]) -> Option<String> {
-    let mut names = Vec::new();
-    let mut has_old_agent = false;
-    for facts in hosts.iter().filter_map(|host| input.host_facts(host).ok()) {
-        match &facts.workload {
-            Some(workload) => names.extend(workload.unread_jobs.iter().map(NodeAlias::as_str)),
-            None => {
-                has_old_agent = true;
-                names.push(facts.host.as_str());
-            }
-        }
-    }
-
-    let names = names.join(", ");
-    if has_old_agent {
-        return Some(format!(
-            "the scheduled jobs of `{names}` are not judged: their times cannot be read, or the \
-             host agent is too old"
-        ));
-    }
+    let workloads = hosts.iter().filter_map(|host| input.workload(host));
+    let names =
+        Vec::from_iter(workloads.flat_map(|it| &it.unread_jobs).map(NodeAlias::as_str)).join(", ");
     (!names.is_empty()).then(|| {
         format!(
             "the scheduled jobs of `{names}` are not judged: the node is down, or their times \

@@ -102,7 +102,7 @@ fn writes_that_failed_without_a_quorum_blame_no_node() {
     site.lose(Loss::Quorum, &host(3));
     site.wait(120);
     // It takes a moment longer than the controllers.
-    site.world.writes.as_mut().unwrap().refusing = vec![alias("node2")];
+    site.world.writes.refusing = vec![alias("node2")];
     site.mend();
     site.wait(30);
     assert_eq!(site.world.halts(), 0);

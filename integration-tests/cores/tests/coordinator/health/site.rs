@@ -128,8 +128,6 @@ pub(crate) fn production_world(mut world: World) -> World {
     world.agents.values_mut().for_each(|it| it.permit_ms = 30_000);
     world.model.election_ms = 16_000;
     world.epoch_ms = Some(EPOCH_MS);
-    world.reads = Some(ReadProber::new(|_| FAST));
-    world.writes = Some(WriteProber::default());
     world
 }
 

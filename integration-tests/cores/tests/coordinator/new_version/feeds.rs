@@ -74,7 +74,7 @@ pub(super) fn subscribe_to(facts: &mut HostFacts, publisher: &str, flow: Flow) {
         publisher_peers: publisher_peers(&topic, "2:node1:node3"),
         unpersisted: None,
     });
-    facts.workload.get_or_insert_default().subscriptions.push(SubscriptionStatus {
+    facts.workload.subscriptions.push(SubscriptionStatus {
         node: node.clone(),
         topic,
         health: SubscriptionHealth::Healthy,
@@ -428,7 +428,7 @@ fn the_override_of_feeds_keeps_the_check_of_failing_handlers() {
     let failing: fn(&mut HostFacts) = |facts| {
         flowing(facts);
         if is_upgraded(facts) {
-            facts.workload.as_mut().unwrap().subscriptions[0].health = SubscriptionHealth::Failing;
+            facts.workload.subscriptions[0].health = SubscriptionHealth::Failing;
         }
     };
     let mut world = start(failing, &overriding("feeds", request(CANARY)));
@@ -487,14 +487,18 @@ fn a_subscription_is_present_if_it_has_moved_within_its_raft_group() {
 }
 
 #[test]
-fn feeds_that_an_older_host_agent_cannot_judge_are_named_as_not_checked() {
+fn feeds_whose_counters_cannot_be_read_are_named_as_not_checked() {
     let without_flow: fn(&mut HostFacts) = |facts| {
         flowing(facts);
-        facts.workload.as_mut().unwrap().subscriptions[0].flow = None;
+        facts.workload.subscriptions[0].flow = None;
     };
     let without_counters: fn(&mut HostFacts) = |facts| {
         flowing(facts);
-        facts.workload = None;
+        facts.workload.subscriptions.clear();
+        facts
+            .workload
+            .unread_subscriptions
+            .extend(facts.nodes.iter().map(|it| it.spec.alias.clone()));
     };
     for tamper in [without_flow, without_counters] {
         let mut world = start(tamper, &request(CANARY));

@@ -68,7 +68,7 @@ fn the_remedy_continues_and_the_aborted_rollout_keeps_its_figures() {
 #[test]
 fn a_wait_beyond_the_recovery_timeout_halts_and_blames_the_version() {
     let mut world = World::new(3);
-    (world.policy.recover_timeout_ms, world.reads) = (30_000, Some(ReadProber::new(new_is_slow)));
+    (world.policy.recover_timeout_ms, world.reads) = (30_000, ReadProber::new(new_is_slow));
     assert!(world.start(&request(CANARY)).ready);
     let why = world.until_halted();
     assert_eq!((why.code, verdict(why.code).stops_fleet_rollout(false)), (Code::NodeSlow, true));
@@ -78,7 +78,7 @@ fn a_wait_beyond_the_recovery_timeout_halts_and_blames_the_version() {
 #[test]
 fn the_site_sets_the_factor() {
     let mut world = World::new(3);
-    (world.policy.slow_factor, world.reads) = (22, Some(ReadProber::new(new_is_slow)));
+    (world.policy.slow_factor, world.reads) = (22, ReadProber::new(new_is_slow));
     assert!(world.start(&request(CANARY)).ready);
     world.finish(RolloutState::Succeeded);
 }

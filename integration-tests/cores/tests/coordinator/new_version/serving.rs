@@ -32,14 +32,14 @@ pub(crate) fn started(
     behaviour: impl FnMut(&Node) -> Option<Latency> + 'static,
 ) -> World {
     let mut world = World::new(3);
-    world.reads = Some(ReadProber::new(behaviour));
+    world.reads = ReadProber::new(behaviour);
     let answer = world.start(request);
     assert!(answer.ready, "{:#?}", failures(&answer.findings));
     world
 }
 
 pub(crate) fn behave(world: &mut World, behaviour: impl FnMut(&Node) -> Option<Latency> + 'static) {
-    world.reads.as_mut().unwrap().behaviour = Box::new(behaviour);
+    world.reads.behaviour = Box::new(behaviour);
 }
 
 /// The note of a check that passes.
@@ -153,7 +153,6 @@ fn two_failures_in_a_row_and_an_outage_of_all_nodes_halt_nothing() {
 fn a_serving_check_that_cannot_be_judged_says_so_and_blocks_nothing() {
     for (mut world, why) in [
         (started(&request(CanarySpec::Off), new_fails), "the canary is off"),
-        (World::started(3, CANARY), "the host agent that probes the cluster is too old"),
         (started(&request(CANARY), |_| None), "no old node answers queries either"),
     ] {
         world.until_phase(2, HostPhase::Recovering);

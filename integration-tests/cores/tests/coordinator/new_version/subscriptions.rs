@@ -87,7 +87,7 @@ fn subscribe(facts: &mut HostFacts, old: SubscriptionHealth, new: SubscriptionHe
         last_error: "no such column".to_owned(),
         flow: Some(Flow::Silent),
     };
-    facts.workload.get_or_insert_default().subscriptions.push(status);
+    facts.workload.subscriptions.push(status);
 }
 
 const HEALTHY: fn(&mut HostFacts) = |facts| subscribe(facts, Healthy, Healthy);
@@ -119,8 +119,12 @@ fn a_failing_subscription_holds_the_next_host_and_is_forgotten_once_it_works() {
 
 #[test]
 fn a_subscription_that_failed_before_or_is_unreadable_delays_nothing() {
-    let cases: [fn(&mut HostFacts); 4] =
-        [|_| {}, HEALTHY, |facts| subscribe(facts, Stuck, Failing), |facts| facts.workload = None];
+    let cases: [fn(&mut HostFacts); 4] = [
+        |_| {},
+        HEALTHY,
+        |facts| subscribe(facts, Stuck, Failing),
+        |facts| drop(facts.workload.unread_subscriptions.insert(alias("node2"))),
+    ];
     let ends = cases.map(|tamper| {
         let mut world = start(tamper, PauseAfter::Never);
         world.finish(RolloutState::Succeeded);
@@ -205,7 +209,7 @@ fn subscribe_to(facts: &mut HostFacts, publisher: &str, health: SubscriptionHeal
         flow: Some(Flow::Silent),
     };
     let own = (facts.host == host(1)).then_some(status);
-    facts.workload.get_or_insert_default().subscriptions.extend(own);
+    facts.workload.subscriptions.extend(own);
 }
 
 #[test]
@@ -264,7 +268,7 @@ fn a_failing_subscription_is_urgent_and_keeps_failing_when_its_counters_vanish()
     let mut world = start(NEW_FAILS, PauseAfter::Never);
     world.until_waiting(Code::SubscriptionFails);
     world.tamper = |facts| {
-        facts.workload.get_or_insert_default().unread_subscriptions.insert(alias("node2"));
+        facts.workload.unread_subscriptions.insert(alias("node2"));
     };
     world.steps(300);
     assert_eq!((world.granted(), world.impact().urgent), (vec![host(2)], true));

@@ -57,7 +57,7 @@ fn started(
     behaviour: fn(&Node) -> Option<grayfin_types::serving::Latency>,
 ) -> World {
     let mut world = World::new(3);
-    (world.reads, world.writes) = (Some(ReadProber::new(behaviour)), Some(WriteProber::default()));
+    world.reads = ReadProber::new(behaviour);
     let facts = TrafficFacts { has_withdraw_hook: true, ..TrafficFacts::default() };
     world.hooks.facts = (1..=3).map(|number| (host(number), facts.clone())).collect();
     assert!(world.start(request).ready);
@@ -111,14 +111,14 @@ fn each_host_is_admitted_once_and_before_its_soak_also_without_probes() {
 #[test]
 fn a_host_that_fails_queries_or_writes_is_never_admitted_until_it_is_repaired() {
     let mut refusing = started(&request(CANARY), |_| FAST);
-    refusing.writes.as_mut().unwrap().refusing = vec![alias("node2")];
+    refusing.writes.refusing = vec![alias("node2")];
     for mut world in [started(&request(CANARY), new_fails), refusing] {
         world.until_halted();
         world.restart_coordinator();
         world.steps(20);
         assert_eq!(world.hooks.ran, [(host(2), TrafficHook::Withdraw)]);
         assert_eq!(world.screen().traffic, ["db2 is withdrawn from the load balancer"]);
-        world.writes.as_mut().unwrap().refusing.clear();
+        world.writes.refusing.clear();
         world.steps(50);
         assert_eq!(state(&world, 2), TrafficState::Withdrawn, "it has not passed a soak");
         take_way(&mut world, WayKind::Fix);

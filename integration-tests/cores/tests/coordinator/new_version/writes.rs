@@ -20,9 +20,8 @@ use crate::{
 
 fn refusing(nodes: &[&str]) -> World {
     let mut world = started(&PlanRequest { soak_ms: Some(0), ..request(CANARY) }, |_| FAST);
-    world.writes = Some(WriteProber::default());
     world.until_at_work(2);
-    world.writes.as_mut().unwrap().refusing = nodes.iter().map(|it| alias(it)).collect();
+    world.writes.refusing = nodes.iter().map(|it| alias(it)).collect();
     world
 }
 
@@ -38,7 +37,7 @@ fn a_node_that_reads_but_refuses_writes_halts_after_one_host_under_any_coordinat
         (true, vec![host(2)])
     );
     assert_eq!(world.screen().comparison.unwrap().rows[0].result, "refuses writes");
-    world.writes.as_mut().unwrap().refusing.clear();
+    world.writes.refusing.clear();
     world.follow_remedy(&why, ControlAction::Resume);
     world.finish(RolloutState::Succeeded);
 }
@@ -61,7 +60,7 @@ fn starting_again_halts_before_any_host_and_the_override_continues() {
 fn the_override_for_a_node_that_fails_queries_covers_its_writes() {
     let is_broken = |node: &Node| node.spec.alias == alias("node2") && node.version == version(NEW);
     let mut world = started(&request(CANARY), move |node| FAST.filter(|_| !is_broken(node)));
-    world.writes.insert(WriteProber::default()).refusing = [alias("node2")].into();
+    world.writes.refusing = [alias("node2")].into();
     let why = world.until_halted();
     assert_eq!(why.code, Code::NotServing);
     world.follow_override(&why);
@@ -85,16 +84,6 @@ fn no_node_is_written_through_for_a_probe_while_a_host_is_down() {
         world.screen().comparison.unwrap().notes,
         ["these figures are from the last check, and not current"]
     );
-}
-
-#[test]
-fn with_an_older_host_agent_writes_are_not_judged() {
-    let mut world = started(&request(CANARY), |_| FAST);
-    world.until_phase(2, HostPhase::Recovering);
-    let why = "not judged: the host agent of the canary is too old";
-    assert_eq!(note(&world, "accepts-writes").as_deref(), Some(why));
-    world.finish(RolloutState::Succeeded);
-    assert_eq!(world.screen().comparison.unwrap().notes[1..], [format!("writes are {why}")]);
 }
 
 #[test]
@@ -142,8 +131,6 @@ const OUTAGES: [fn(&mut Model, bool); 2] =
 pub(crate) fn with_long_soak(pause_after: PauseAfter) -> World {
     let mut world = World::new(3);
     world.policy.recover_timeout_ms = 40_000;
-    world.reads = Some(ReadProber::new(|_| FAST));
-    world.writes = Some(WriteProber::default());
     let request = PlanRequest { soak_ms: Some(15_000), pause_after, ..request(CANARY) };
     assert!(world.start(&request).ready);
     world
@@ -234,26 +221,9 @@ fn a_canary_that_falls_silent_clears_no_failure_of_writes() {
 }
 
 #[test]
-fn a_host_agent_that_cannot_probe_writes_clears_no_host_that_refused_them() {
-    let mut world = refusing(&["node2"]);
-    world.until_halted();
-    world.abort();
-    world.writes = None;
-    assert!(world.start_next(&overriding("failed-version", request(CANARY))).ready);
-    world.finish(RolloutState::Succeeded);
-    assert_eq!(crate::repairs::failures::records(&world), (vec![host(2)], true));
-
-    let caveat = "not checked: `accepts-writes` (the host agent of the canary is too old)";
-    assert!(world.screen().now.ends_with(caveat), "{}", world.screen().now);
-    assert!(world.state.notifications.pending.back().unwrap().text.ends_with(caveat));
-}
-
-#[test]
 fn an_abort_records_a_node_whose_probes_have_only_begun_to_fail() {
-    let faults: [fn(&mut World); 2] = [
-        |world| behave(world, new_fails),
-        |world| world.writes.as_mut().unwrap().refusing.push(alias("node2")),
-    ];
+    let faults: [fn(&mut World); 2] =
+        [|world| behave(world, new_fails), |world| world.writes.refusing.push(alias("node2"))];
     for inject in faults {
         let mut world = with_long_soak(PauseAfter::First);
         world.until_state(RolloutState::Paused);
@@ -269,7 +239,7 @@ fn an_abort_records_a_node_whose_probes_have_only_begun_to_fail() {
 fn an_old_node_that_refuses_writes_holds_nothing_back_and_blames_nothing() {
     let mut world = with_long_soak(PauseAfter::Never);
     world.until_phase(2, HostPhase::Recovering);
-    world.writes.as_mut().unwrap().refusing = vec![alias("node1")];
+    world.writes.refusing = vec![alias("node1")];
     world.until_phase(2, HostPhase::Done);
     let rows = world.screen().comparison.unwrap().rows;
     assert_eq!(
@@ -285,12 +255,12 @@ fn an_old_node_that_refuses_writes_holds_nothing_back_and_blames_nothing() {
 #[test]
 fn the_last_node_that_accepts_writes_is_not_stopped() {
     let mut world = with_long_soak(PauseAfter::Never);
-    world.writes.as_mut().unwrap().refusing = ["node1", "node3"].map(alias).into();
+    world.writes.refusing = ["node1", "node3"].map(alias).into();
     let why = world.until_waiting(Code::LastServing);
     world.steps(100);
     assert_eq!((why.subject.as_str(), world.granted()), ("node2", vec![]));
 
-    world.writes.as_mut().unwrap().refusing.clear();
+    world.writes.refusing.clear();
     world.finish(RolloutState::Succeeded);
 }
 
@@ -300,12 +270,12 @@ fn writes_that_fail_through_all_nodes_in_a_recovery_blame_no_node() {
     world.until_state(RolloutState::Paused);
     world.model.recovery_tasks = 1;
     world.steps(10);
-    world.writes.as_mut().unwrap().refusing = ["node1", "node2", "node3"].map(alias).into();
+    world.writes.refusing = ["node1", "node2", "node3"].map(alias).into();
     world.steps(400);
 
     // One node gets over it a moment after the others.
     world.model.recovery_tasks = 0;
-    world.writes.as_mut().unwrap().refusing = vec![alias("node2")];
+    world.writes.refusing = vec![alias("node2")];
     world.steps(100);
     assert_eq!(world.halts(), 0);
     assert_eq!(world.until_halted().code, Code::WritesRefused);

@@ -35,8 +35,6 @@ pub(super) struct NightSite {
 impl NightSite {
     pub(super) fn new(night: Night) -> Self {
         let mut world = World::new(3);
-        world.reads = Some(ReadProber::new(|_| FAST));
-        world.writes = Some(WriteProber::default());
         world.policy.recover_timeout_ms = 15_000;
         let is_restart = matches!(night.cause, Cause::Setting(_));
         world.model.settings = is_restart.into();
@@ -137,8 +135,7 @@ impl NightSite {
                 behave(world, move |it| FAST.filter(|_| !is_affected || it.spec.alias != node));
             }
             Symptom::RefusesWrites => {
-                world.writes.as_mut().unwrap().refusing =
-                    Vec::from_iter(is_affected.then_some(node));
+                world.writes.refusing = Vec::from_iter(is_affected.then_some(node));
             }
             Symptom::LosesReplicas if is_first_time => {
                 world.model.chunks[0].current_on.retain(|it| *it != node);

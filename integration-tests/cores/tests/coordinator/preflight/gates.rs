@@ -513,12 +513,7 @@ fn replicas_whole_takes_a_bounded_baseline() {
         version: 1,
         replica_count: 1,
     };
-    // Older host agents keep no lists.
-    bench.chunks().under_replicated = None;
-    bench.chunks().unsettled = (0..3).map(short).collect();
-    bench.goes(Gate::ReplicasWhole);
     bench.chunks().unsettled = (0..4).map(short).collect();
-    bench.stops(Gate::ReplicasWhole, Code::BaselineTooLarge, "/db/c0");
     let many = UnderReplicatedChunks {
         chunks: 1_000_000,
         complete: 1_000_000,

@@ -51,7 +51,7 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
         let groups =
             vec![RaftGroup { kind: kind.clone().into(), id: id.clone(), members: members.clone() }];
         bench.cluster().raft_groups = Observed::Known(groups);
-        bench.cluster().group_progress = Some(vec![seen]);
+        bench.cluster().group_progress = vec![seen];
         bench.ask(Gate::GroupsCaughtUp)
     };
     assert_eq!(see(&|_| {}), CheckDecision::Pass);
@@ -77,7 +77,7 @@ fn members_of_raft_groups_catch_up_before_the_next_host() {
     bench.cluster().raft_groups =
         Observed::Known(vec![RaftGroup { kind: kind.into(), id, members }]);
     bench.cluster().group_progress =
-        Some(vec![GroupProgress { leader: Observed::Known(None), ..progress }]);
+        vec![GroupProgress { leader: Observed::Known(None), ..progress }];
     bench.node_down("node2");
     bench.node_down("node3");
     bench.goes(Gate::GroupsCaughtUp);

@@ -73,8 +73,6 @@ impl Scenario {
         let mut dice = Dice(seed);
         // Two of three hosts would be a lost majority.
         let mut world = World::new(if numbers.len() == 2 { 5 } else { 3 });
-        (world.reads, world.writes) =
-            (Some(ReadProber::new(|_| FAST)), Some(WriteProber::default()));
         world.twice = dice.roll(2) * 20;
         let nodes: Vec<NodeAlias> =
             numbers.iter().map(|it| alias(&format!("{role}{it}"))).collect();
@@ -116,7 +114,7 @@ impl Scenario {
             self.has_begun && bad.contains(&world.model.node_mut(name.as_str()).version)
         });
         match self.defect {
-            Defect::RefusesWrites => return world.writes.as_mut().unwrap().refusing = affected,
+            Defect::RefusesWrites => return world.writes.refusing = affected,
             Defect::FailsQueries => {
                 return behave(world, move |node| {
                     FAST.filter(|_| !affected.contains(&node.spec.alias))
@@ -341,7 +339,6 @@ fn the_printed_commands_lead_out_of_every_row_of_the_table() {
         let case =
             format!("{code:?} on db{number}, {kind:?}, closed {is_closed}, shared {is_shared}");
         let mut world = started(&request(CANARY), |_| FAST);
-        world.writes.get_or_insert_default();
         let graph = Pipeline::new(PipelineId::Graph("bars".to_owned()), PipelineHealth::Healthy);
         world.pipelines.graphs = Some(Observed::Known(vec![graph]));
         if is_shared {

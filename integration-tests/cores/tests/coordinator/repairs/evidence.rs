@@ -55,7 +55,7 @@ impl Cause {
             Self::CleanStop => restart_cleanly(world),
             Self::Crash => world.model.set_up(&node, false, world.now_ms),
             Self::FailsQueries => behave(world, move |it| FAST.filter(|_| it.spec.alias != node)),
-            Self::RefusesWrites => world.writes.as_mut().unwrap().refusing.push(node),
+            Self::RefusesWrites => world.writes.refusing.push(node),
             Self::NoStart => world.model.node_mut("node2").fails_in = vec![version(NEW)],
         }
     }
@@ -70,8 +70,6 @@ fn upgrading() -> World {
     let request = PlanRequest { pause_after: PauseAfter::First, ..request(CANARY) };
     let mut world = World::new(3);
     world.policy.soak_ms = 8_000;
-    world.reads = Some(ReadProber::new(|_| FAST));
-    world.writes = Some(WriteProber::default());
     assert!(world.start(&request).ready);
     world
 }
@@ -109,7 +107,7 @@ fn each_ordered_pair_of_causes_on_one_node_keeps_both() {
         let earlier = menu(&world).failures;
 
         behave(&mut world, |_| FAST);
-        world.writes.as_mut().unwrap().refusing.clear();
+        world.writes.refusing.clear();
         world.model.node_mut("node2").fails_in.clear();
         take(&mut world, WayKind::Restart);
         second.inject(&mut world);

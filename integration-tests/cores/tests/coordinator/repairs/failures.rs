@@ -63,7 +63,7 @@ pub(crate) fn crash(world: &mut World, node: &str) {
 /// db2 has failed in this way, the rollout is aborted, and another coordinator leads.
 pub(crate) fn aborted_after(kind: Code) -> World {
     let mut world = started(&PlanRequest { pause_after: PauseAfter::First, ..checked() }, |_| FAST);
-    let writes = world.writes.insert(WriteProber::default());
+    let writes = &mut world.writes;
     match kind {
         Code::WritesRefused => writes.refusing.push(alias("node2")),
         Code::StartFailed => {
@@ -128,7 +128,7 @@ fn after_any_failure_the_same_version_is_refused_and_a_fix_takes_the_failed_host
 
         // As the leader it would be the last.
         (world.model.target, world.model.leader) = (FIX, Some(alias("ctl2")));
-        world.writes.as_mut().unwrap().refusing.clear();
+        world.writes.refusing.clear();
         let response = world.start_next(&PlanRequest { target: FIX.to_owned(), ..checked() });
         let plan = response.plan.unwrap();
         assert_eq!(plan.hosts[0].host, host(2));
@@ -171,7 +171,7 @@ fn after_a_repair_the_soak_clears_the_host_and_the_success_clears_the_version() 
     for kind in KINDS {
         let mut world = aborted_after(kind);
         behave(&mut world, |_| FAST);
-        world.writes.as_mut().unwrap().refusing.clear();
+        world.writes.refusing.clear();
         let request = PlanRequest { pause_after: PauseAfter::First, ..checked() };
         assert!(world.start_next(&overriding("failed-version", request)).ready);
         assert_eq!(records(&world), (vec![host(2)], true));
@@ -380,9 +380,9 @@ fn a_pause_after_the_late_soak_is_watched() {
     assert!(world.start_next(&overriding("failed-version", request(CANARY))).ready);
     world.until_phase(2, HostPhase::Skipped);
     world.control(ControlAction::Pause);
-    world.writes.as_mut().unwrap().refusing.push(alias("node2"));
+    world.writes.refusing.push(alias("node2"));
     assert_eq!(world.until_halted().code, Code::WritesRefused);
-    world.writes.as_mut().unwrap().refusing.clear();
+    world.writes.refusing.clear();
     world.agents.values_mut().for_each(|agent| agent.rows_lost = 1);
     world.control(ControlAction::Resume);
     assert_eq!((world.until_halted().code, world.granted()), (Code::CanaryLoss, vec![]));

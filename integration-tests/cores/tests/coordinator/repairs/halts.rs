@@ -251,11 +251,10 @@ fn old_nodes_that_fail_count_against_the_upgraded_host_while_they_do() {
 fn halted_by_one_node(code: Code) -> World {
     let mut world =
         started(&PlanRequest { pause_after: PauseAfter::First, ..request(CANARY) }, |_| FAST);
-    world.writes = Some(WriteProber::default());
     world.until_state(RolloutState::Paused);
     let node = alias(if code == Code::OldNodeFails { "node1" } else { "node2" });
     if code == Code::WritesRefused {
-        world.writes.as_mut().unwrap().refusing.push(node);
+        world.writes.refusing.push(node);
     } else {
         behave(&mut world, move |it| FAST.filter(|_| it.spec.alias != node));
     }
@@ -272,10 +271,10 @@ fn a_failing_node_stays_a_cause_until_a_probe_of_it_passes() {
             (world.model.leader, world.model.elect_at) = (None, Some(world.now_ms + 10_000));
         }),
         ("probes that begin anew", |world| {
-            let behaviour = world.reads.take().unwrap().behaviour;
-            world.reads = Some(ReadProber::new(behaviour));
-            let refusing = world.writes.take().unwrap().refusing;
-            world.writes.insert(WriteProber::default()).refusing = refusing;
+            let behaviour = std::mem::replace(&mut world.reads.behaviour, Box::new(|_| FAST));
+            world.reads = ReadProber::new(behaviour);
+            let refusing = std::mem::take(&mut world.writes).refusing;
+            world.writes.refusing = refusing;
         }),
         ("a new coordinator", World::restart_coordinator),
     ];

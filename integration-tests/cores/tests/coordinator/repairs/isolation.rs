@@ -32,9 +32,8 @@ fn halted_by_queries() -> World {
 
 fn halted_by_writes() -> World {
     let mut world = started(&request(CANARY), |_| FAST);
-    world.writes = Some(WriteProber::default());
     world.until_phase(2, HostPhase::Recovering);
-    world.writes.as_mut().unwrap().refusing = vec![alias("node2")];
+    world.writes.refusing = vec![alias("node2")];
     world.until_halted();
     world
 }
@@ -76,7 +75,7 @@ fn only_the_failing_node_is_stopped_and_a_fix_starts_it_again() {
         assert!(refusals.iter().any(|why| why.code == Code::HostLeftDown), "{refusals:?}");
 
         behave(&mut world, |_| FAST);
-        world.writes.iter_mut().for_each(|it| it.refusing.clear());
+        world.writes.refusing.clear();
         take(&mut world, WayKind::Fix);
         take(&mut world, WayKind::Finish);
         assert_eq!((down_nodes(&world), records(&world).0), (vec![], vec![]));

@@ -28,7 +28,7 @@ fn has_note(response: &PlanResponse, text: &str) -> bool {
 /// node3 fails queries in any version.
 fn with_broken_node() -> World {
     let mut world = World::new(3);
-    world.reads = Some(ReadProber::new(|node| FAST.filter(|_| node.host != host(3))));
+    world.reads = ReadProber::new(|node| FAST.filter(|_| node.host != host(3)));
     world
 }
 
@@ -40,8 +40,7 @@ fn the_override_for_one_node_does_not_hide_the_next_one() {
             Code::NotServing => behave(&mut world, new_fails),
             Code::NodeSlow => behave(&mut world, new_is_slow),
             _ => {
-                world.writes.insert(WriteProber::default()).refusing =
-                    ["node2", "node3"].map(alias).into();
+                world.writes.refusing = ["node2", "node3"].map(alias).into();
             }
         }
         let why = world.until_waiting(kind);
@@ -57,7 +56,7 @@ fn the_override_for_one_node_does_not_hide_the_next_one() {
 fn remedies_for_two_checks_keep_each_others_override_and_its_nodes() {
     let mut world =
         started(&request(CANARY), |node| FAST.filter(|_| !is_new(node) || node.host != host(2)));
-    world.writes.insert(WriteProber::default()).refusing = vec![alias("node3")];
+    world.writes.refusing = vec![alias("node3")];
     for kind in [Code::NotServing, Code::WritesRefused] {
         let why = world.until_halted();
         assert_eq!(why.code, kind);

@@ -367,7 +367,6 @@ fn a_second_attempt_does_not_accept_the_chunks_that_the_first_has_lost() {
 #[test]
 fn a_rollback_halts_when_another_node_begins_to_fail() {
     let mut world = upgraded_to(NEW);
-    world.reads = Some(ReadProber::new(|_| FAST));
     assert!(world.start_next(&rollback(Some("T-1"))).ready);
     world.until_state(RolloutState::Paused);
     behave(&mut world, |node| FAST.filter(|_| node.spec.alias != alias("node3")));

@@ -49,8 +49,7 @@ fn every_host_is_backed_up_and_restarted_once_and_nothing_is_replaced() {
     assert_eq!((has(Step::Backup), has(Step::Upgrade)), (true, false));
     assert!(world.model.nodes.iter().all(|node| node.version == version(OLD)));
     assert!(world.state.proofs.candidates.is_empty());
-    let caveat = "not checked: `accepts-writes` (the host agent of the canary is too old)";
-    assert_eq!(world.screen().now, format!("done, 3 hosts restarted; {caveat}"));
+    assert_eq!(world.screen().now, "done, 3 hosts restarted");
 }
 
 #[test]

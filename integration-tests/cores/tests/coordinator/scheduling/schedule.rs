@@ -49,8 +49,7 @@ fn an_unsafe_or_unknown_first_host_is_refused_with_the_reason() {
         [(1, 0, "two elections"), (9, 0, "not among"), (3, 2, "db2 must go first")]
     {
         let mut world = World::new(3);
-        world.reads =
-            Some(ReadProber::new(move |node| FAST.filter(|_| node.host != host(failing))));
+        world.reads = ReadProber::new(move |node| FAST.filter(|_| node.host != host(failing)));
         let answer = world.start(&first(number));
         let against = failures(&answer.findings);
         assert!(!answer.ready && against[0].evidence.contains(words), "{against:?}");

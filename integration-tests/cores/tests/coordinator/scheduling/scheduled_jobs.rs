@@ -145,16 +145,6 @@ fn the_clock_of_the_host_counts() {
 }
 
 #[test]
-fn an_older_host_agent_is_not_judged() {
-    let mut world = world_with(vec![job("pnl", [SOON])]);
-    world.tamper = |facts| facts.workload = None;
-    let notes = world.start(&request(CANARY)).preflight.unwrap().notes.join("\n");
-    assert!(notes.contains("the scheduled jobs of `db1, db2, db3` are not judged"), "{notes}");
-    world.finish(RolloutState::Succeeded);
-    assert!(world.now_ms < 100_000);
-}
-
-#[test]
 fn a_repair_waits_for_no_job_and_each_missed_run_is_reported_once() {
     let mut world = halt(world_with(vec![job("pnl", SOON + 1..SOON + 30)]));
     world.steps(1_000);

@@ -37,7 +37,7 @@ use crate::{
     support::{
         agent::{AgentMessage, FakeHostAgent},
         model::{Model, NEW, cluster, host, neighbour, standing, version},
-        probes::{ReadProber, WriteProber},
+        probes::{FAST, ReadProber, WriteProber},
     },
 };
 
@@ -140,9 +140,8 @@ pub(crate) struct World {
     gos: Vec<permit::Request>,
     /// The chunks with too few replicas, as host agents have listed them.
     pub(crate) lists: Lists,
-    /// `None` where host agents are too old to probe nodes.
-    pub(crate) reads: Option<ReadProber>,
-    pub(crate) writes: Option<WriteProber>,
+    pub(crate) reads: ReadProber,
+    pub(crate) writes: WriteProber,
     pub(crate) policy: Policy,
     pub(crate) jobs: Vec<grayfin_types::scheduled_jobs::ScheduledJob>,
     /// The wall clock of every machine when `now_ms` was 0. Without it, none runs.
@@ -185,8 +184,8 @@ impl World {
             late: Vec::new(),
             gos: Vec::new(),
             lists: Lists::default(),
-            reads: None,
-            writes: None,
+            reads: ReadProber::new(|_| FAST),
+            writes: WriteProber::default(),
             policy: policy(),
             jobs: Vec::new(),
             epoch_ms: None,
@@ -383,7 +382,7 @@ impl World {
         let agent = &self.agents[host];
         let mut facts = self.model.host_facts(host, standing, number);
         self.model.garble(&mut facts);
-        let workload = facts.workload.get_or_insert_default();
+        let workload = &mut facts.workload;
         for job in &self.jobs {
             match self.model.of_host(host).find(|node| node.spec.alias == job.node) {
                 Some(node) if node.up => workload.jobs.push(job.clone()),
@@ -402,7 +401,7 @@ impl World {
                 facts.chunks = Observed::Unknown("not asked".to_owned());
             }
             let asked = demand.reads.map(|it| (host.clone(), it));
-            facts.reads = self.reads.as_mut().map(|it| it.probe(&self.model, asked, self.now_ms));
+            facts.reads = self.reads.probe(&self.model, asked, self.now_ms);
             facts.pipelines = self.pipelines.clone();
             self.view.ingest_cluster_facts(&self.state, facts, self.now_ms);
         }
@@ -457,12 +456,11 @@ impl World {
                 let mut status = report.status;
                 let (id, host) = (report.rollout, report.host);
                 let named = self.demand(&host).and_then(|it| it.writes.clone()).unwrap_or_default();
-                if let Some(prober) = &mut self.writes {
-                    let writer = self.agents[&host].canary.as_ref();
-                    let results =
-                        writer.map(|it| prober.probe(&self.model, it, &named, self.now_ms));
-                    status.nodes = Some(results.unwrap_or_default());
-                }
+
+                let writer = self.agents[&host].canary.as_ref();
+                let results =
+                    writer.map(|it| self.writes.probe(&self.model, it, &named, self.now_ms));
+                status.nodes = Some(results.unwrap_or_default());
                 self.view.record_canary_report(
                     &self.state,
                     &id,
@@ -559,7 +557,7 @@ impl World {
         let is_in_good_time = self.state.active_rollout(&cluster()).is_some_and(|it| {
             it.state == RolloutState::Running && it.plan.turn.is_none() && !it.is_overdue()
         });
-        if self.reads.is_some() && is_in_good_time && self.agents.values().any(is_down) {
+        if is_in_good_time && self.agents.values().any(is_down) {
             assert!(
                 self.probes.iter().all(|it| it.reads.is_none()),
                 "a probe while a host is down"

@@ -114,10 +114,8 @@ fn do_probes_rest(site: &DrawnSite) -> bool {
 /// Where probes are half a minute or more apart, all may fall into a fault's pauses.
 fn is_between_probes(site: &DrawnSite, fault: &Fault) -> bool {
     let (calls, are_rare) = match fault.kind {
-        FaultKind::RefusesWrites => {
-            (&site.world.writes.as_ref().unwrap().calls, is_writer_idle(site))
-        }
-        _ => (&site.world.reads.as_ref().unwrap().calls, site.night.activity == Activity::WaveSoak),
+        FaultKind::RefusesWrites => (&site.world.writes.calls, is_writer_idle(site)),
+        _ => (&site.world.reads.calls, site.night.activity == Activity::WaveSoak),
     };
     let was_met = calls.get(&alias(fault.node)).is_some_and(|it| it.failed > 0);
     fault.rhythm.is_intermittent() && are_rare && !was_met

@@ -69,7 +69,7 @@ impl DrawnSite {
         let mut world = production_world(World::new(3));
         world.model.add_compute_node(3);
         world.model.has_canary_table = night.has_canary;
-        world.writes = Some(WriteProber::with_idle_rate());
+        world.writes = WriteProber::with_idle_rate();
         world.checks_purity = false;
         world.steps(10);
 
@@ -238,9 +238,9 @@ impl DrawnSite {
 
     fn nodes_with(&self, kind: FaultKind) -> BTreeSet<NodeAlias> {
         let calls = if kind == FaultKind::RefusesWrites {
-            &self.world.writes.as_ref().unwrap().calls
+            &self.world.writes.calls
         } else {
-            &self.world.reads.as_ref().unwrap().calls
+            &self.world.reads.calls
         };
         let is_in_force = |it: &&Fault| {
             let call = calls.get(&alias(it.node)).map_or(0, |it| it.sent);
@@ -306,7 +306,7 @@ impl DrawnSite {
         let mut data_nodes = model.nodes.iter().filter(|it| it.spec.role == NodeRole::DataNode);
         model.refuses_writes =
             data_nodes.all(|it| !it.answers || refusing.contains(&it.spec.alias));
-        let writes = self.world.writes.as_mut().unwrap();
+        let writes = &mut self.world.writes;
         writes.refusing = Vec::from_iter(refusing);
         writes.write_ms = slow_writes.into_iter().map(|node| (node, SLOW_MS.1)).collect();
         let slow = FAST.map(|fast| Latency { query_us: SLOW_MS.0 * 1_000, ..fast });
