@@ -15,6 +15,7 @@
 //! `cargo lab restart --dir /tmp/lab --build DIR agent:2` to replace a part. Without a lab, the tests `versions` of both
 //! programs play a newer other side.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,8 +30,10 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
 };
 use lab_harness::observer::Observer;
+use lab_harness::processes::ProcessId;
 use lab_harness::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVAL_S, TO};
 use lab_harness::{Lab, Options, Target, wait};
+use rustix::process::Signal;
 use standin::{config::Role, faults::Kind, package::Release};
 
 use crate::{
@@ -246,14 +249,17 @@ async fn host_agents_then_a_group_of_coordinators_between_two_hosts() {
     upgraded_between_two_hosts([&AGENTS, &GROUP]).await;
 }
 
+const UNCOMMITTED_SERIAL: &str = "b001";
+
 /// A group is upgraded in a pause. One member has missed the whole rollout, or only the last commit,
 /// and the leader has an entry that no other member has.
 async fn group_upgraded_with_a_member_behind(is_far_behind: bool) {
     in_mixed_lab(&[AGENTS, GROUP].concat(), async |lab, _| {
-        let freeze = async |reason| {
-            let period = ["--from", "2099-01-01", "--until", "2099-01-02"];
-            lab.cli(&[&["freeze", "add", "--reason", reason][..], &period].concat()).await
-        };
+        let stop = ("GRAYFIN_STOPPOINTS".to_owned(), "commit.coordinators.before".to_owned());
+        for member in &GROUP {
+            lab.restart_with(member, &BTreeMap::from([stop.clone()])).await?;
+        }
+        lab.wait_hosts_connected().await?;
         let observer = lab.observer()?;
         let behind = lab.coordinators_except(lab.leading_coordinator().await?)[0];
         if is_far_behind {
@@ -261,13 +267,29 @@ async fn group_upgraded_with_a_member_behind(is_far_behind: bool) {
         }
         let (id, ..) = alarms::pause_after_first(lab).await?;
         lab.stop_gracefully(&Target::Coordinator(behind)).await?;
-        freeze("committed").await?.ensure_answered()?;
+        let freeze =
+            ["freeze", "add", "--from", "2099-01-01", "--until", "2099-01-02", "--reason", "last"];
+        lab.cli(&freeze).await?.ensure_answered()?;
 
         let leader = lab.leading_coordinator().await?;
         let follower = lab.coordinators_except(leader).into_iter().find(|it| *it != behind);
         let follower = follower.context("a third coordinator")?;
-        lab.stop_gracefully(&Target::Coordinator(follower)).await?;
-        ensure!(freeze("uncommitted").await?.ensure_answered().is_err(), "it had a majority");
+        let lose_majority = async {
+            let target = Target::Coordinator(leader);
+            wait::until_true("the leader to stand still", NOTICE_LIMIT, || async {
+                lab.processes_of(&target)
+                    .await
+                    .is_ok_and(|it| it.into_iter().any(ProcessId::is_stopped))
+            })
+            .await?;
+            lab.stop_gracefully(&Target::Coordinator(follower)).await?;
+            lab.signal(&target, Signal::CONT).await?;
+            wait_for_one_state(lab, &[leader]).await
+        };
+        let revoke = ["coordinator", "revoke", UNCOMMITTED_SERIAL];
+        let (answer, lost) = tokio::join!(lab.cli(&revoke), lose_majority);
+        lost?;
+        ensure!(answer?.ensure_answered().is_err(), "it had a majority");
 
         let newer = lab.paths().bin_dir();
         for number in [leader, behind] {
@@ -287,20 +309,20 @@ async fn group_upgraded_with_a_member_behind(is_far_behind: bool) {
     .await;
 }
 
-/// Waits until the files of these coordinators have the same state, with both freezes.
+/// Waits until the files of these coordinators have the same state, with the freeze and the revocation.
 async fn wait_for_one_state(lab: &Lab, numbers: &[u8]) -> anyhow::Result<()> {
     let read = |number: &u8| {
         let (file, _) = memory(lab, &Target::Coordinator(*number))?;
         anyhow::Ok(read_offline_state(file.parent().context("a directory")?)?.0)
     };
-    wait::until("one state with both freezes", NOTICE_LIMIT, || async {
+    wait::until("one state with the last two commands", NOTICE_LIMIT, || async {
         let states = numbers.iter().map(read).collect::<anyhow::Result<Vec<_>>>();
         let mut states = states.map_err(|error| format!("{error:#}"))?;
         states.dedup();
-        let reasons = Vec::from_iter(
-            states.iter().map(|it| Vec::from_iter(it.fleet.freezes.iter().map(|it| &*it.reason))),
-        );
-        if reasons == [["committed", "uncommitted"]] { Ok(()) } else { Err(format!("{reasons:?}")) }
+        let found = Vec::from_iter(states.iter().map(|it| {
+            (it.fleet.freezes.len(), it.coordinators.revoked.contains(UNCOMMITTED_SERIAL))
+        }));
+        if found == [(1, true)] { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await
 }
@@ -499,7 +521,7 @@ async fn the_pause_of_an_older_build_gets_alarms_and_its_command_line_is_refused
         lab.kill(&Target::Host(next)).await?;
         alarms::wait_for_notification(&file, "needs you now").await?;
 
-        lab.lose_power(next, &std::collections::BTreeMap::new()).await?;
+        lab.lose_power(next, &BTreeMap::new()).await?;
         lab.boot(next).await?;
         lab.steer("resume", &id).await?;
         lab.wait_state(&id, RolloutState::Succeeded).await?;
