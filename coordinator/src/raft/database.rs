@@ -63,7 +63,7 @@ CREATE TABLE IF NOT EXISTS events(
 pub(crate) enum Durability {
     /// On disk.
     Full,
-    /// On disk with the next `Full` one at the latest.
+    /// On disk with the next `Full` one or [`SqliteFile::sync`] at the latest.
     Deferred,
 }
 
@@ -74,6 +74,8 @@ pub(crate) struct SqliteFile {
     instance: String,
     writer: Mutex<Connection>,
     reader: Mutex<Connection>,
+    /// The write-ahead log, for [`Self::sync`]. SQLite keeps it while a connection is open.
+    wal: fs::File,
     // Held while the file is open: two coordinators on one directory would both vote.
     _lock: fs::File,
 }
@@ -98,6 +100,9 @@ impl SqliteFile {
         init_schema(&writer, &path)?;
         let instance = instance_id(&writer).map_err(|e| map_sql_error(&path, e))?;
         let folder_error = |source| Error::Folder { folder: dir.to_owned(), source };
+        let wal = fs::File::open(dir.join(format!("{FILE_NAME}-wal"))).map_err(folder_error)?;
+        // A process that was killed may have left entries in the page cache only.
+        wal.sync_data().map_err(folder_error)?;
         fs::File::open(dir).and_then(|d| d.sync_all()).map_err(folder_error)?;
 
         let reader = Connection::open_with_flags(
@@ -112,6 +117,7 @@ impl SqliteFile {
             instance,
             writer: Mutex::new(writer),
             reader: Mutex::new(reader),
+            wal,
             _lock: lock,
         })
     }
@@ -165,6 +171,12 @@ impl SqliteFile {
             tracing::debug!(%error, "roll back a failed transaction");
         }
         result
+    }
+
+    /// Makes every finished transaction durable, as a `Full` one would. Readers and writers go on
+    /// meanwhile.
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        self.wal.sync_data().map_err(|source| Error::Folder { folder: self.path.clone(), source })
     }
 
     /// Moves everything from the WAL into the file proper.

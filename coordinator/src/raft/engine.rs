@@ -419,6 +419,8 @@ fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
         enable_elect: false,
         // A restarted leader would campaign at once, whatever its state.
         enable_leader_restore: Some(false),
+        // There is one write at a time, so nothing would join its batch.
+        broadcast_submitted_on_append: Some(true),
         ..Config::default()
     }
     .validate()

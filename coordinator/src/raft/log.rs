@@ -16,7 +16,9 @@ use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
+use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, params};
+use tokio::sync::oneshot;
 
 pub use self::open_marker::MARK_NAME;
 pub(crate) use self::open_marker::{OpenMarker, remove_mark};
@@ -42,6 +44,10 @@ pub struct LogStore {
     open_marker: Arc<OpenMarker>,
     // Makes the state durable before the log, from which it is rebuilt, is purged.
     machine: StateMachine,
+    /// Held from an append until the open marker has it.
+    appending: Arc<tokio::sync::Mutex<()>>,
+    /// The last entry of the log, which every peer and the state machine are about to read.
+    newest: Arc<Mutex<Option<Entry>>>,
 }
 
 impl LogStore {
@@ -54,7 +60,8 @@ impl LogStore {
     ) -> Result<Self, Error> {
         let (term, end) = verify(&file)?;
         let open_marker = Arc::new(OpenMarker::open(dir, file.instance(), term, end)?);
-        let log = Self { file, open_marker, machine };
+        let log =
+            Self { file, open_marker, machine, appending: Arc::default(), newest: Arc::default() };
         log.roll_back_interrupted_install()?;
         legacy::detect_divergence(&log, &log.machine)?;
         Ok(log)
@@ -87,14 +94,40 @@ impl LogStore {
     }
 
     pub(super) fn append_durably(&self, entries: Vec<Entry>) -> Result<(), Error> {
-        let last = self.file.write(Durability::Full, |c| self.store_entries(c, entries))?;
-        self.open_marker.record_append(last.map_or(0, |last| last + 1));
+        let end = self.append_unsynced(entries)?;
+        self.sync_up_to(end)
+    }
+
+    /// Makes entries readable. Returns the index after the last one.
+    fn append_unsynced(&self, mut entries: Vec<Entry>) -> Result<u64, Error> {
+        let last = self.file.write(Durability::Deferred, |c| self.store_entries(c, &entries))?;
+        *self.newest.lock() = entries.pop();
+        Ok(last.map_or(0, |last| last + 1))
+    }
+
+    fn sync_up_to(&self, end: u64) -> Result<(), Error> {
+        self.file.sync()?;
+        self.open_marker.record_append(end);
         Ok(())
+    }
+
+    /// Reads entries for the engine.
+    async fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let is_whole_range = |entry: &&Entry| {
+            let index = entry.log_id.index;
+            sql_bounds(&range) == sql_bounds(&(index..=index))
+        };
+        if let Some(entry) = self.newest.lock().as_ref().filter(is_whole_range) {
+            return Ok(vec![entry.clone()]);
+        }
+        let range = (range.start_bound().cloned(), range.end_bound().cloned());
+        self.run_blocking(move |log| log.entries(&range, bytes_max)).await
     }
 
     /// Purges the entries up to this one, and persists the state in the same transaction. The state
     /// must contain them.
     pub fn purge_up_to(&self, upto: LogId) -> Result<(), Error> {
+        self.newest.lock().take();
         self.machine.with_durable_state(upto, |connection| {
             self.file.put_meta(connection, PURGED, &upto)?;
             connection
@@ -169,7 +202,7 @@ impl LogStore {
     fn store_entries(
         &self,
         connection: &Connection,
-        entries: impl IntoIterator<Item = Entry>,
+        entries: &[Entry],
     ) -> Result<Option<u64>, Error> {
         let purged = self.last_purged(connection)?;
         let mut previous = self.last_log_id(connection)?.or(purged).map(|id| id.index);
@@ -185,7 +218,7 @@ impl LogStore {
                 return Err(Error::Gap { wanted: expected, found: index });
             }
             insert
-                .execute(params![sql_index(index)?, seal(&entry)?])
+                .execute(params![sql_index(index)?, seal(entry)?])
                 .map_err(|e| self.file.sql_error(e))?;
             previous = Some(index);
         }
@@ -257,12 +290,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let range = (range.start_bound().cloned(), range.end_bound().cloned());
-        self.run_blocking(move |log| log.entries(&range, usize::MAX)).await
+        self.read(range, usize::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.run_blocking(move |log| log.entries(&(start..end), SENT_BYTES)).await
+        self.read(start..end, SENT_BYTES).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -311,14 +343,28 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        self.run_blocking(|log| log.append_durably(entries)).await?;
-        // Acknowledge only once the entries are on disk.
-        callback.io_completed(Ok(()));
-        Ok(())
+        let appending = Arc::clone(&self.appending).lock_owned().await;
+        let (written, readable) = oneshot::channel();
+        let log = self.clone();
+        // The engine goes on once the entries are readable, so a leader's fsync overlaps its
+        // followers'. They count for this member only when the callback says that they are on disk.
+        tokio::task::spawn_blocking(move || match log.append_unsynced(entries) {
+            Ok(end) => {
+                drop(written.send(Ok(())));
+                let synced = log.sync_up_to(end);
+                drop((log, appending));
+                callback.io_completed(synced.map_err(Into::into));
+            }
+            Err(error) => drop(written.send(Err(error))),
+        });
+        Ok(readable.await.map_err(io::Error::other)??)
     }
 
     async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
         let from = last_kept.map_or(0, |id| id.index + 1);
+        // Otherwise the open marker could come to name entries that are gone.
+        let _appending = self.appending.lock().await;
+        self.newest.lock().take();
         self.run_blocking(move |log| {
             log.open_marker.record_truncation(from)?;
             log.file.write(Durability::Full, |connection| {
@@ -366,7 +412,7 @@ mod tests {
             }
         };
         let sizes = [(0, 1), (1, SENT_BYTES / 2), (2, SENT_BYTES / 2), (3, 2 * SENT_BYTES), (4, 1)];
-        file.write(Durability::Full, |c| log.store_entries(c, sizes.map(entry))).unwrap();
+        file.write(Durability::Full, |c| log.store_entries(c, &sizes.map(entry))).unwrap();
         for (start, sent) in [(0, 3), (3, 1), (4, 1)] {
             let entries = log.limited_get_log_entries(start, 5).await.unwrap();
             assert_eq!(entries.len(), sent, "from {start}");

@@ -525,14 +525,16 @@ impl StateMachine {
     fn apply_entries(&self, entries: Vec<Entry>) -> Result<Vec<BatchResponse>, Error> {
         let mut live = self.lock_live();
         let (responses, effects) = live.advance(entries)?;
-        self.file.write(Durability::Deferred, |connection| {
-            self.store_effects(connection, &effects)?;
-            // Rewrite the whole state only when the commands since the last write reach its size.
-            if live.pending_bytes >= live.stored_bytes.max(REWRITE_MIN) {
-                self.store_state(connection, &mut live)?;
-            }
-            Ok(())
-        })?;
+        // Rewrite the whole state only when the commands since the last write reach its size.
+        let is_state_due = live.pending_bytes >= live.stored_bytes.max(REWRITE_MIN);
+        let has_effects =
+            effects.iter().any(|it| !it.events.is_empty() || !it.forgotten.is_empty());
+        if is_state_due || has_effects {
+            self.file.write(Durability::Deferred, |connection| {
+                self.store_effects(connection, &effects)?;
+                if is_state_due { self.store_state(connection, &mut live) } else { Ok(()) }
+            })?;
+        }
 
         self.publish(live);
         self.report_violations(&effects);
