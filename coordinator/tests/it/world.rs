@@ -24,7 +24,6 @@ use grayfin_types::{
     pipelines::{Pipeline, PipelineFacts, PipelineHealth, PipelineId},
     plan::ReadProbe,
     reason::Observed,
-    serving::{ProbeResults, ReadFacts, WINDOW},
     subscriptions::{SubscriptionHealth, SubscriptionStatus},
     temporary_settings::TemporaryFacts,
 };

@@ -18,7 +18,7 @@ fn has(node: &FakeNode, number: i64) {
 
 async fn seen(cluster: &Cluster) -> GroupProgress {
     let facts = cluster.prober.cluster_facts(false, None).await;
-    let [group] = <[_; 1]>::try_from(facts.group_progress.unwrap()).unwrap();
+    let [group] = <[_; 1]>::try_from(facts.group_progress).unwrap();
     group
 }
 
@@ -86,7 +86,7 @@ async fn a_group_without_a_leader_and_one_that_tells_nothing_are_told_apart() {
         node.set_reply("getHaMvccLeader", Value::string("n1"));
     }
     let facts = prober.cluster_facts(false, None).await;
-    let group = &facts.group_progress.unwrap()[0];
+    let group = &facts.group_progress[0];
     assert_eq!(group.leader, Observed::Known(Some(leader.spec.alias.clone())));
     assert!(group.behind.why_unknown().unwrap().contains("MVCC"), "{group:?}");
 }

@@ -26,7 +26,7 @@ fn request(rollout: Option<&str>) -> ReadProbe {
 
 async fn probe(cluster: &Cluster, request: &ReadProbe) -> Vec<ProbeResults> {
     let facts = cluster.prober.observe_cluster(false, None, Some(request)).await;
-    let Some(Observed::Known(ReadFacts { nodes, .. })) = facts.reads else { panic!("{facts:?}") };
+    let Observed::Known(ReadFacts { nodes, .. }) = facts.reads else { panic!("{facts:?}") };
     nodes.into_values().collect()
 }
 
@@ -120,7 +120,7 @@ async fn a_missing_table_and_a_name_that_is_a_script_are_not_queried() {
     assert!(nodes.iter().all(|node| node.failure.is_some()));
 
     let facts = cluster.prober.observe_cluster(false, None, Some(&request(None))).await;
-    let Some(Observed::Known(reads)) = facts.reads else { panic!("{facts:?}") };
+    let Observed::Known(reads) = facts.reads else { panic!("{facts:?}") };
     assert!(reads.lacks_table && reads.nodes.values().all(ProbeResults::is_empty), "{reads:?}");
     assert!(cluster.data.iter().all(|node| node.call_count("loadTable") == 0));
 }

@@ -135,14 +135,14 @@ impl RolloutDecider<'_> {
         self.record_pipelines(pipelines::next_baseline(&input));
 
         let hosts = rollout.hosts.iter().filter_map(|run| {
-            let facts = self.view.facts(&run.host, &rollout.cluster)?.value.workload.as_ref()?;
+            let facts = &self.view.facts(&run.host, &rollout.cluster)?.value.workload;
             Some((rollout.workloads.get(&run.host).map(|it| &it.baseline), facts))
         });
         let flowing = flowing_subscriptions(&Vec::from_iter(hosts));
 
         for run in rollout.hosts.iter().filter(|_| rollout.plan.kind().controls_nodes()) {
             let Some(facts) = self.view.facts(&run.host, &rollout.cluster) else { continue };
-            let Some(workload) = &facts.value.workload else { continue };
+            let workload = &facts.value.workload;
             let recorded =
                 rollout.workloads.get(&run.host).map(|it| it.baseline.clone()).unwrap_or_default();
             // A subscription that an earlier rollout broke must work again after this one.

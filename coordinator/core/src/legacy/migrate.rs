@@ -160,10 +160,11 @@ fn replace_advice(rollout: &mut Rollout) {
     let Some(halt) = rollout.halt.reason.as_mut().filter(|why| why.code != Code::CanaryLoss) else {
         return;
     };
-    let advice = std::mem::replace(&mut halt.remedy, halt_remedy(&rollout.cluster));
-    for wait in rollout.waiting.iter_mut().filter(|it| it.remedy == advice) {
-        wait.remedy.clone_from(&halt.remedy);
+    let remedy = halt_remedy(&rollout.cluster);
+    for wait in rollout.waiting.iter_mut().filter(|it| *it == halt) {
+        wait.remedy.clone_from(&remedy);
     }
+    halt.remedy = remedy;
 }
 
 /// A later cause may have replaced the first one without a new check, so the first counts until its

@@ -168,15 +168,8 @@ fn compute_group_notes(input: &GateInput<'_>) -> Vec<String> {
 
 /// Raft groups for which it cannot be observed whether a member has caught up after its restart.
 fn raft_progress_notes(facts: &ClusterFacts) -> Vec<String> {
-    let groups = facts.raft_groups.known().map_or(0, Vec::len);
-    let Some(progress) = &facts.group_progress else {
-        let old_agents_note = "whether members of Raft groups have caught up after a restart is \
-                               not seen: upgrade the host agents";
-        return if groups == 0 { Vec::new() } else { vec![old_agents_note.to_owned()] };
-    };
-
     let mut groups_by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for group in progress {
+    for group in &facts.group_progress {
         if let Observed::Unknown(why) = &group.behind {
             groups_by_reason.entry(why).or_default().push(format!("{} {}", group.kind, group.id));
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     NodeAlias,
-    caveats::Exemption,
     ids::NodeRole,
     plan::CanarySpec,
     serving::{Latency, ProbeResults, ProbeSnapshot, median},

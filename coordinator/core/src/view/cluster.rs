@@ -19,7 +19,6 @@ use grayfin_types::{
 };
 
 use crate::{
-    legacy,
     state::{LockStage, Registration, Rollout, State},
     view::{OBSERVER_SILENT_MS, Timestamped, View},
 };

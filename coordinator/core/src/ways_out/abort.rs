@@ -125,7 +125,7 @@ impl Ending {
 fn detach_read_probes(view: &mut View, rollout: &Rollout) {
     let Rollout { id, cluster, .. } = rollout;
     let facts = view.clusters.get_mut(cluster).and_then(|it| it.facts.as_mut());
-    if let Some(Observed::Known(reads)) = facts.and_then(|it| it.value.reads.as_mut()) {
+    if let Some(Observed::Known(reads)) = facts.map(|it| &mut it.value.reads) {
         reads.rollout.take_if(|it| it == id);
     }
 }

@@ -121,7 +121,11 @@ fn documents_have_every_field_that_they_had() {
         })
     );
     let plan = include_str!("../../../fuzzing/corpus/documents/plan-answer");
-    stays!(PlanResponse, serde_json::from_str(plan).unwrap());
+    let mut answer: Value = serde_json::from_str(plan).unwrap();
+    // The changelog of 0.6.0 names these two. Neither had an effect.
+    answer["plan"].as_object_mut().unwrap().remove("windows");
+    answer["plan"]["policy"].as_object_mut().unwrap().remove("late_stop_ms");
+    stays!(PlanResponse, answer);
 }
 
 #[test]

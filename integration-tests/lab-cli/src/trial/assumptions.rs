@@ -195,7 +195,7 @@ async fn check_job_lists(lab: &Lab) -> CheckResult {
         let column = Value::Vector(table.column(name)?.clone());
         Some(format!("`{name}` is {:?} {}", column.data_type(), text(&column)))
     });
-    let jobs = report?.host.workload.unwrap_or_default().jobs;
+    let jobs = report?.host.workload.jobs;
     let is_read = jobs
         .iter()
         .any(|job| job.minutes == [120, 1_050].into() && job.weekdays == [1, 3, 5].into());

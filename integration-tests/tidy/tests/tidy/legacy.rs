@@ -40,7 +40,7 @@ fn each_item_names_the_last_format_that_needs_it() {
             items += usize::from(is_mark(previous));
         }
     }
-    assert!(items > 40, "only {items} items were found");
+    assert!(items > 20, "only {items} items were found");
 }
 
 /// The phrase of two or more words that a line of code looks for.

@@ -19,9 +19,8 @@ use grayfin_types::{
 use crate::{
     apply::absent_agents::agent_remedy,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
-    legacy,
     state::{Rollout, State},
-    view::{exceeds_baseline_max, under_replicated},
+    view::under_replicated,
 };
 
 const REMEDY: &str = "recovery brings them back automatically; if this stays, have the data nodes \
@@ -55,7 +54,7 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
         input.rollout.and_then(|rollout| rollout.baseline.as_deref())
     };
     let Some(baseline) = baseline else {
-        check_before_baseline(input, chunks, factor, &mut verdict);
+        check_before_baseline(chunks, factor, &mut verdict);
         return Ok(verdict);
     };
 
@@ -212,17 +211,9 @@ fn check_against_baseline(
         .count() as u64
 }
 
-/// Chunks that are already under-replicated need no more replicas than they have, but it must be
-/// possible to list them.
-fn check_before_baseline(
-    input: &GateInput<'_>,
-    chunks: &ChunkFacts,
-    factor: u32,
-    verdict: &mut GateVerdict,
-) {
-    let short_chunks = under_replicated(chunks, factor);
-    let max = input.policy.baseline_max;
-    let listed = short_chunks.len() as u64;
+/// Chunks that are already under-replicated need no more replicas than they have.
+fn check_before_baseline(chunks: &ChunkFacts, factor: u32, verdict: &mut GateVerdict) {
+    let listed = under_replicated(chunks, factor).len() as u64;
     let total = chunks.under_replicated.as_ref().map_or(listed, |it| it.chunks.max(listed));
 
     if total > 0 {

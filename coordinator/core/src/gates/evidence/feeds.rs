@@ -170,7 +170,7 @@ pub(crate) fn plan_note(input: &GateInput<'_>) -> Option<String> {
     for facts in hosts.filter_map(|it| input.host_facts(&it.host).ok()) {
         let listed = facts.known_memory().iter().filter(|it| it.kind == ObjectKind::Subscription);
         unjudged.extend(listed.map(|it| feed_name(&it.name)));
-        let statuses = facts.workload.iter().flat_map(|it| &it.subscriptions);
+        let statuses = facts.workload.subscriptions.iter();
         let steady = statuses.filter(|it| it.flow == Some(Flow::Steady));
         flowing.extend(steady.map(|it| feed_name(&it.topic)));
     }

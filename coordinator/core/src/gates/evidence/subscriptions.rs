@@ -71,7 +71,7 @@ pub(crate) fn find_statuses<'t, 'f>(
 ) -> BTreeMap<&'t str, &'f SubscriptionStatus> {
     let mut found = BTreeMap::new();
     let mut new_statuses = Vec::new();
-    let statuses = facts.workload.iter().flat_map(|it| &it.subscriptions);
+    let statuses = facts.workload.subscriptions.iter();
     // Exact names are matched first, so that a new name cannot take the place of a subscription
     // that still exists.
     for status in statuses.filter(|it| it.node == *node) {

@@ -8,7 +8,7 @@ use grayfin_types::{
     caveats::Exemption,
     ids::NodeRole,
     reason::Reason,
-    rollout::{CanaryStatus, RolloutState},
+    rollout::RolloutState,
     serving::{ACK_TIMEOUT_MS, FailureStreak, ProbeResults},
 };
 

@@ -8,7 +8,7 @@ use grayfin_types::{
     cluster::ClusterNode,
     ids::NodeRole,
     plan::{CanarySpec, PlanRequest},
-    reason::{Observed, Reason},
+    reason::Reason,
     serving::{FailureStreak, ProbeResults, ReadFacts},
 };
 

@@ -26,7 +26,6 @@ use crate::{
     support::{
         agent::{FakeHostAgent, Fault},
         model::{Model, NEW, alias, cluster, host, neighbour, version},
-        probes::{FAST, ReadProber, WriteProber},
         world::{EPOCH_MS, World, request},
     },
 };

@@ -123,7 +123,7 @@ fn a_subscription_that_failed_before_or_is_unreadable_delays_nothing() {
         |_| {},
         HEALTHY,
         |facts| subscribe(facts, Stuck, Failing),
-        |facts| drop(facts.workload.unread_subscriptions.insert(alias("node2"))),
+        |facts| facts.workload.unread_subscriptions.extend([alias("node2")]),
     ];
     let ends = cases.map(|tamper| {
         let mut world = start(tamper, PauseAfter::Never);

@@ -16,7 +16,7 @@ use crate::{
     repairs::failures::FIX,
     support::{
         model::{Node, alias, host},
-        probes::{FAST, ReadProber, WriteProber},
+        probes::{FAST, ReadProber},
         typing::type_command,
         world::{World, request},
     },

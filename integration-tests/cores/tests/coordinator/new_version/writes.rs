@@ -13,7 +13,7 @@ use crate::{
     operators::printed_commands::overriding,
     support::{
         model::{Model, NEW, Node, alias, host, version},
-        probes::{FAST, ReadProber, WriteProber},
+        probes::FAST,
         world::{World, request},
     },
 };

@@ -19,7 +19,7 @@ use crate::{
     support::{
         agent::Fault,
         model::{Model, NEW, OLD, alias, cluster, host, version},
-        probes::{FAST, ReadProber, WriteProber},
+        probes::FAST,
         world::{STEP_MS, World, request},
     },
 };

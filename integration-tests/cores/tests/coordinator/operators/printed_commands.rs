@@ -10,7 +10,7 @@ use crate::{
     new_version::serving::{CANARY, behave, new_fails, started},
     support::{
         model::{NEW, alias},
-        probes::{FAST, WriteProber},
+        probes::FAST,
         world::{World, request},
     },
 };
@@ -69,7 +69,7 @@ fn stop_advice(world: &World) -> Option<String> {
 #[test]
 fn a_halt_says_how_to_stop_a_node_that_fails_queries_or_writes_until_it_is_stopped() {
     let mut refusing = started(&request(CANARY), |_| FAST);
-    refusing.writes.insert(WriteProber::default()).refusing = vec![alias("node2")];
+    refusing.writes.refusing = vec![alias("node2")];
     for mut world in [started(&request(CANARY), new_fails), refusing] {
         world.until_halted();
         world.steps(300);

@@ -101,7 +101,7 @@ fn starting_again_lists_and_covers_what_staging_found() {
     let plan = &world.state.rollouts[&world.id].plan;
     assert!(accepts(plan, 2, LIBRARIES) && !accepts(plan, 1, LIBRARIES));
     let log = serde_json::to_string(&world.bodies().collect::<Vec<_>>()).unwrap();
-    assert!(log.contains("glibc 2.28") && !log.contains("accepted_findings"), "{log}");
+    assert!(log.contains("glibc 2.28") && log.contains("accepted_findings"), "{log}");
 }
 
 #[test]

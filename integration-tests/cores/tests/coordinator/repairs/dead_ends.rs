@@ -29,7 +29,7 @@ use crate::{
     scheduling::windows::{freeze, tell},
     support::{
         model::{Model, NEW, OLD, alias, cluster, host, version},
-        probes::{FAST, ReadProber, WriteProber},
+        probes::FAST,
         typing::{SECOND_FIX, type_command},
         world::{Dice, World, request},
     },

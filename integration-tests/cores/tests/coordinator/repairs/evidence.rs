@@ -22,7 +22,7 @@ use crate::{
     },
     support::{
         model::{NEW, OLD, alias, cluster, host, version},
-        probes::{FAST, ReadProber, WriteProber},
+        probes::FAST,
         typing::type_command,
         world::{World, request},
     },

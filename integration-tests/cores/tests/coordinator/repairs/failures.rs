@@ -31,7 +31,7 @@ use crate::{
     support::{
         agent::Fault,
         model::{NEW, OLD, alias, cluster, host, version},
-        probes::{FAST, WriteProber},
+        probes::FAST,
         world::{World, request},
     },
 };

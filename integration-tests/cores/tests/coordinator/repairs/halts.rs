@@ -21,7 +21,7 @@ use crate::{
     support::{
         agent::Fault,
         model::{NEW, OLD, alias, cluster, host, version},
-        probes::{FAST, ReadProber, WriteProber},
+        probes::{FAST, ReadProber},
         world::{World, request},
     },
 };

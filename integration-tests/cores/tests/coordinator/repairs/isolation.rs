@@ -18,7 +18,7 @@ use crate::{
     },
     support::{
         model::{alias, host},
-        probes::{FAST, WriteProber},
+        probes::FAST,
         typing::type_command,
         world::{World, request},
     },

@@ -16,7 +16,7 @@ use crate::{
     repairs::failures::{begin_in_fleet, launch_fleet, records},
     support::{
         model::{alias, host},
-        probes::{FAST, ReadProber, WriteProber},
+        probes::{FAST, ReadProber},
         world::{World, request},
     },
 };

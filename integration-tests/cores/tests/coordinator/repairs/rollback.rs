@@ -30,7 +30,7 @@ use crate::{
     support::{
         agent::Fault,
         model::{NEW, OLD, alias, cluster, host, version},
-        probes::{FAST, ReadProber},
+        probes::FAST,
         world::{World, request},
     },
 };
@@ -195,9 +195,10 @@ fn the_previous_version_outlasts_restarts_idle_upgrades_and_its_rollout() {
     world.abort();
     assert_eq!(previous(&world), OLD);
     succeed(&mut world, &request);
-    let stored = std::mem::take(&mut world.state.upgrades);
+    world.state.upgrades.clear();
+    let stored = serde_json::to_value(&world.state).unwrap();
+    world.state = grayfin_coordinator_core::migrate(stored).unwrap();
     assert_eq!(previous(&world), NEW, "as an older coordinator leaves it");
-    world.state.upgrades = stored;
     world.state.rollouts.remove(&world.id);
     assert_eq!(previous(&world), NEW);
 }
