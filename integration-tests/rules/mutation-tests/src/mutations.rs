@@ -88,7 +88,7 @@ pub const MUTATIONS: &[Mutation] = &[
     new_mutation("s7-caught-up-unchecked", &["controllers-caught-up"], "a controller that names another leader does not count"),
     new_mutation("s7-chunks-unchecked", &["chunks-settled", "replicas-whole", "recovery-idle"], "chunks that recover, or lack replicas, do not count"),
     new_mutation("s7-versions-unchecked", &["versions"], "the version that nodes answer with does not count"),
-    new_mutation("s7-baseline-unbounded", &["baseline-bounded"], "any number of chunks may lack replicas from the beginning"),
+    new_mutation("s7-baseline-unbounded", &["baseline-bounded"], "the state lists any number of chunks that lack replicas from the beginning"),
     new_mutation("s7-any-list", &["list-from-before"], "a list of chunks from another time counts"),
     new_mutation("s7-fewer-is-fine", &["chunk-has-enough"], "a chunk may have fewer replicas than before the rollout"),
     new_mutation("s7-constructing-is-fine", &["construction-ends"], "a chunk may be under construction for ever"),

@@ -111,8 +111,8 @@ pub const JUDGED: &[MutationCase] = &[
     mutation_case(
         "s7-baseline-unbounded",
         "cores/coordinator",
-        "preflight::gates::replicas_whole_takes_a_bounded_baseline",
-        "replicas-whole: Pass",
+        "rollouts::chunk_baseline::a_site_that_raised_its_factor_upgrades_and_host_agents_keep_the_list",
+        "the state lists them",
     ),
     mutation_case(
         "s7-any-list",

@@ -503,7 +503,7 @@ fn chunks_settled_knows_recovering_stuck_and_strange_ones() {
 }
 
 #[test]
-fn replicas_whole_takes_a_bounded_baseline() {
+fn replicas_whole_passes_with_more_chunks_than_the_state_lists() {
     let mut bench = GateFixture::new(3);
     bench.policy.baseline_max = 3;
     let short = |id: usize| grayfin_types::cluster::UnsettledChunk {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use grayfin_coordinator_core::{decide, gates::Gate, plan};
 use grayfin_types::{
     Code,
-    cluster::{RaftGroup, ZoneFacts},
+    cluster::ZoneFacts,
     host::BackupClass,
     ids::NodeRole,
     plan::{CanarySpec, PlanRequest, PlanResponse, RecoveryPolicy, UpgradeMode},
@@ -55,8 +55,6 @@ fn a_plan_says_what_people_notice_while_a_host_is_down() {
     assert!(all.len() == 3 && all[0].contains("`highAvailability`"), "{all:?}");
 
     let cluster = bench.cluster();
-    let (kind, id, members) = ("mvcc".to_owned(), "5".to_owned(), vec![alias("node3")]);
-    cluster.raft_groups = Observed::Known(vec![RaftGroup { kind: kind.into(), id, members }]);
     let data_nodes = vec![alias("node3")];
     cluster.zones = vec![ZoneFacts { name: "east".to_owned(), replicas: 1, data_nodes }];
     let Observed::Known(nodes) = &mut cluster.nodes else { panic!("known") };
@@ -66,7 +64,7 @@ fn a_plan_says_what_people_notice_while_a_host_is_down() {
         group.clone_into(&mut node.spec.compute_group);
     }
     let all = notes(&bench);
-    for words in ["renameTable", "compute group `alone` are on db1", "upgrade the host agents"] {
+    for words in ["renameTable", "compute group `alone` are on db1"] {
         assert!(all.iter().any(|note| note.contains(words)), "{words}: {all:?}");
     }
     assert!(!all.iter().any(|note| note.contains("`both`")), "{all:?}");

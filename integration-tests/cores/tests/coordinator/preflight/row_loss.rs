@@ -125,6 +125,8 @@ fn rows_that_arrive_later_halt_before_the_stop_and_blame_nothing() {
 #[test]
 fn rows_that_arrive_while_a_lock_is_acquired_leave_no_lock_behind() {
     let mut world = site(with_empty_table);
+    // So that the rows are seen before the promises arrive.
+    world.look_ms = world.step_ms;
     assert!(world.start(&request(CANARY)).ready);
     world.until("a token", |it| !it.state.locks.is_empty());
     world.tamper = with_rows;

@@ -29,7 +29,7 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lists {
     kept: BTreeMap<HostId, (RolloutId, BTreeMap<String, u32>)>,
-    /// Host agents that are older and know of no lists.
+    /// Host agents that have not made their list yet.
     slow: Vec<HostId>,
 }
 
@@ -99,7 +99,11 @@ fn a_site_that_raised_its_factor_upgrades_and_host_agents_keep_the_list() {
     let mut world = begun(raised());
     world.finish(RolloutState::Succeeded);
     let rollout = &world.state.rollouts[&world.id];
-    assert_eq!((rollout.baseline.as_deref(), rollout.baselines.len()), (Some(&[][..]), 3));
+    assert_eq!(
+        (rollout.baseline.as_deref(), rollout.baselines.len()),
+        (Some(&[][..]), 3),
+        "the state lists them"
+    );
     let told = |body: &EventBody| matches!(body, EventBody::Baseline { chunks, kept: 8 } if chunks.is_empty());
     assert!(world.events.iter().any(|event| told(&event.body)));
 }

@@ -249,12 +249,10 @@ impl World {
         facts.cluster = neighbour();
         self.view.ingest_host_facts(&self.state, facts, self.now_ms);
 
-        if self
-            .probes
-            .iter()
-            .any(|it| it.host == *host && it.cluster == neighbour() && it.whole_cluster)
-        {
-            let mut facts = model.cluster_facts(host, number, self.now_ms);
+        let mut demands = self.probes.iter().filter(|it| it.host == *host && it.whole_cluster);
+        if let Some(demand) = demands.find(|it| it.cluster == neighbour()) {
+            let facts = model.cluster_facts(host, number, self.now_ms);
+            let mut facts = fakes::with_reads(facts, demand.reads.clone());
             facts.cluster = neighbour();
             self.view.ingest_cluster_facts(&self.state, facts, self.now_ms);
         }
@@ -555,7 +553,12 @@ impl World {
                 && self.model.of_host(&it.host).any(|node| !node.up && node.start_ticks == 1)
         };
         let is_in_good_time = self.state.active_rollout(&cluster()).is_some_and(|it| {
-            it.state == RolloutState::Running && it.plan.turn.is_none() && !it.is_overdue()
+            // A host that goes down while its lock is closed does so by itself.
+            let is_closing = it.current_host().is_some_and(|run| run.phase() == HostPhase::Closing);
+            it.state == RolloutState::Running
+                && it.plan.turn.is_none()
+                && !it.is_overdue()
+                && !is_closing
         });
         if is_in_good_time && self.agents.values().any(is_down) {
             assert!(
