@@ -44,7 +44,7 @@ pub struct LogStore {
     open_marker: Arc<OpenMarker>,
     // Makes the state durable before the log, from which it is rebuilt, is purged.
     machine: StateMachine,
-    /// Held from an append until the open marker has it.
+    /// Held from an append until its fsync is reported.
     appending: Arc<tokio::sync::Mutex<()>>,
     /// The last entry of the log, which every peer and the state machine are about to read.
     newest: Arc<Mutex<Option<Entry>>>,
@@ -352,8 +352,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Ok(end) => {
                 drop(written.send(Ok(())));
                 let synced = log.sync_up_to(end);
-                drop((log, appending));
+                drop(log);
                 callback.io_completed(synced.map_err(Into::into));
+                // Only now: a later success would count for these entries too.
+                drop(appending);
             }
             Err(error) => drop(written.send(Err(error))),
         });

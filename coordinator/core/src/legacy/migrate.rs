@@ -138,6 +138,8 @@ fn adopt_halt(rollout: &mut Rollout, former: FormerHalt) {
         return;
     }
     let FormerHalt { halted, halted_ms, halt_causes, halt_cause, slow_at_halt } = former;
+    // A halt of format 14 that lasted into a later one has them, and no time.
+    let has_causes = halt_causes.is_some();
     rollout.halt =
         Halt { reason: halted, at_ms: halted_ms, causes: halt_causes.unwrap_or_default() };
     if rollout.state != RolloutState::Halted || halted_ms.is_some() {
@@ -145,14 +147,17 @@ fn adopt_halt(rollout: &mut Rollout, former: FormerHalt) {
     }
 
     rollout.halt.at_ms = rollout.waiting_since_ms.or(Some(rollout.started_ms));
-    if rollout.records_failures() {
-        replace_advice(rollout);
+    if !rollout.records_failures() {
+        return;
+    }
+    if !has_causes {
         rollout.halt.causes = match halt_cause {
             Some(LaterCause::Gone) => Vec::new(),
             Some(LaterCause::Standing(why)) => former_causes(rollout, Some(why), slow_at_halt),
             None => former_causes(rollout, None, slow_at_halt),
         };
     }
+    replace_advice(rollout);
 }
 
 /// Up to format 14 a halt stored a list of commands. That for lost rows still holds.
@@ -161,8 +166,9 @@ fn replace_advice(rollout: &mut Rollout) {
         return;
     };
     let remedy = halt_remedy(&rollout.cluster);
-    for wait in rollout.waiting.iter_mut().filter(|it| *it == halt) {
-        wait.remedy.clone_from(&remedy);
+    for copy in rollout.waiting.iter_mut().chain(&mut rollout.halt.causes).filter(|it| *it == halt)
+    {
+        copy.remedy.clone_from(&remedy);
     }
     halt.remedy = remedy;
 }

@@ -51,6 +51,12 @@ fn digest_of(state: &State) -> Result<String, Error> {
     serde_json::to_vec(state).map(|json| sha256_hex(&json)).map_err(Error::Encode)
 }
 
+impl StateDigest {
+    pub(super) fn matches(&self, state: &State) -> Result<bool, Error> {
+        Ok(digest_of(state)? == self.sha256)
+    }
+}
+
 /// Migrates the stored state of an older build, if it has stored one.
 pub(super) fn load_older(file: &SqliteFile, sealed: Option<&[u8]>) -> Result<StoredState, Error> {
     let agreement = Agreement::Unchecked;
@@ -66,7 +72,7 @@ impl LiveState {
     /// Applies the digest of a log entry.
     pub(super) fn compare(&mut self, digest: &StateDigest, entry: LogId) -> Result<(), Error> {
         if digest.after == self.applied {
-            let is_equal = digest_of(&self.state)? == digest.sha256;
+            let is_equal = digest.matches(&self.state)?;
             self.agreement = if is_equal { Agreement::Agreed } else { Agreement::DiffersAt(entry) };
             self.pending_bytes = usize::MAX;
         }

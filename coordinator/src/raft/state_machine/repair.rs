@@ -40,11 +40,6 @@ impl StateMachine {
         if lacks_restore {
             return Err(Error::Unusable("the snapshot lacks the state that was restored"));
         }
-        if meta.last_log_id < live.agreement.differs_at() {
-            return Err(Error::Unusable(
-                "the snapshot has not been compared with the leader's state",
-            ));
-        }
         if live.applied < meta.last_log_id {
             return Err(Error::Unusable(
                 "it has not caught up with the log yet: type the command again in a moment",
@@ -64,9 +59,16 @@ impl StateMachine {
 
         let mut effects = Vec::new();
         for entry in &entries {
-            if let EntryPayload::Normal(batch) = &entry.payload {
-                apply_batch(&mut state, batch, &mut effects);
+            let EntryPayload::Normal(batch) = &entry.payload else { continue };
+            // The digest's author may never have learnt of its commit, and be the only one with that
+            // state.
+            let is_decisive = live.agreement.differs_at() == Some(entry.log_id);
+            if let Some(digest) = batch.digest.as_ref().filter(|_| is_decisive)
+                && !digest.matches(&state)?
+            {
+                return Err(Error::Unusable("the snapshot differs from the leader's state too"));
             }
+            apply_batch(&mut state, batch, &mut effects);
         }
 
         self.save_copy()?;

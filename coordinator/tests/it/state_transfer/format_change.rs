@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use grayfin_coordinator::raft::{Entry, NodeInfo, ReplicatedStore, Vote};
+use grayfin_coordinator::raft::{Batch, Entry, NodeInfo, ReplicatedStore, Vote, sha256_hex};
 use grayfin_coordinator_core::{Cmd, state::joining::GroupChangeRequest};
 use grayfin_types::{Incarnation, Term};
 use openraft::{
@@ -119,4 +119,41 @@ fn a_majority_of_two_that_differ_ends_with_one_state_whoever_leads() {
     let mut site = left_behind([UP_TO_DATE, UNCOMMITTED, UNCOMMITTED]);
     let repaired = upgrade(&mut site, [1, 2, 3]);
     assert_eq!(repaired, if has_older_effect(&site) { vec![2, 3] } else { vec![1] });
+}
+
+/// Coordinator 1 died before it learnt of that commit. Its log is the shortest now, so nobody is elected
+/// before the repair.
+#[test]
+fn a_majority_that_differs_from_the_digest_is_repaired_by_its_author_without_a_leader() {
+    let mut site = left_behind([UP_TO_DATE, UNCOMMITTED, UNCOMMITTED]);
+    let sha256 = sha256_hex(&serde_json::to_vec(&site.contents(1).0).unwrap());
+    let digest = serde_json::json!({ "after": log_id(LEADER, 3), "sha256": sha256 });
+    let batch = Batch { commands: Vec::new(), digest: serde_json::from_value(digest).unwrap() };
+    let digest = Entry { log_id: log_id((2, 1), 4), payload: EntryPayload::Normal(batch) };
+    let blank = Entry { log_id: log_id((3, 2), 5), payload: EntryPayload::Blank };
+    common::process(async {
+        for id in 1..=3 {
+            let (mut log, ..) = ReplicatedStore::open_files(&site.folder(id)).unwrap();
+            log.save_vote(&Vote::new_committed(2, 1)).await.unwrap();
+            log.blocking_append([digest.clone()]).await.unwrap();
+            if id > 1 {
+                log.save_vote(&Vote::new_committed(3, 2)).await.unwrap();
+                log.blocking_append([blank.clone()]).await.unwrap();
+                log.save_committed(Some(blank.log_id)).await.unwrap();
+            }
+        }
+    });
+
+    site.start(2);
+    site.start(3);
+    site.until(|| {
+        let screen = site.grayfin(&["coordinator", "status"]).out;
+        let words = Vec::from_iter(screen.split_whitespace()).join(" ");
+        let says = |id| words.contains(&format!("the state of coordinator {id} differs"));
+        (says(2) && says(3) && words.contains("start the coordinators")).then_some(()).ok_or(screen)
+    });
+    site.start(1);
+    site.revoke_one();
+    site.assert_whole();
+    assert!(has_older_effect(&site));
 }

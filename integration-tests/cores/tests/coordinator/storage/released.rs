@@ -12,7 +12,7 @@ use grayfin_coordinator_core::{
     migrate,
     state::commands::ControlAction,
 };
-use grayfin_types::{Code, rollout::RolloutState, step::Step, ways_out::WayKind};
+use grayfin_types::{Code, reason::Reason, rollout::RolloutState, step::Step, ways_out::WayKind};
 use serde_json::Value;
 
 use crate::{
@@ -196,6 +196,14 @@ fn a_halt_of_format_14_keeps_its_first_and_its_later_cause() {
         Vec::from_iter(causes.iter().map(|it| it.code)),
         [Code::NodeDown, Code::WritesRefused]
     );
+}
+
+#[test]
+fn causes_that_a_later_release_found_for_a_halt_of_format_14_stay() {
+    let mut stored = stored_states(14).remove(0);
+    let cause = Reason::new(Code::NodeHung, "node2", "it does not answer", "see its log");
+    stored["rollouts"]["r1"]["halt_causes"] = serde_json::to_value([&cause]).unwrap();
+    assert_eq!(migrate(stored).unwrap().active_rollout(&cluster()).unwrap().halt.causes, [cause]);
 }
 
 #[test]
