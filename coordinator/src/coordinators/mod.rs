@@ -421,7 +421,7 @@ fn is_already_transferred(state: &State, local_id: u64, request_id: &str) -> boo
     let last_transfer = newest_first.find(|record| record.what == GroupAction::TransferLead);
     let digest =
         grayfin_coordinator_core::apply::requests::transfer_digest(&crate::raft::sha256_hex);
-    state.request_digests.get(request_id) == Some(&digest)
+    state.request_digests.get(request_id).is_some_and(|it| **it == *digest)
         && last_transfer.is_some_and(|record| record.id != local_id)
 }
 

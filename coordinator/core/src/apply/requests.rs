@@ -1,6 +1,8 @@
 //! Idempotent requests: an ID identifies one request. A retry gets the first response, and a
 //! different request is refused.
 
+use std::sync::Arc;
+
 use grayfin_types::{Code, plan::PlanRequest};
 use serde::Serialize;
 
@@ -87,7 +89,7 @@ pub fn is_start_id_reused(
     hasher: Hasher<'_>,
 ) -> bool {
     if let Some(stored_digest) = state.request_digests.get(id) {
-        return *stored_digest != start_digest(request, hasher);
+        return **stored_digest != *start_digest(request, hasher);
     }
     legacy::state::is_other_start(state, id, request)
 }
@@ -99,30 +101,31 @@ impl Applier<'_> {
         id: &str,
         run: impl FnOnce(&mut Self) -> Response,
     ) -> Response {
-        if let Some(response) = self.state.requests.get(id) {
+        if let Some(response) = self.state.cached_response(id) {
             // A log entry of an earlier release has no digest, so the ID alone identifies a retry.
             if self.request_digest.is_empty() {
                 return response.clone();
             }
             match self.state.request_digests.get(id) {
-                Some(stored_digest) if *stored_digest == self.request_digest => {
+                Some(stored_digest) if **stored_digest == *self.request_digest => {
                     return response.clone();
                 }
                 // What an earlier release did under this ID is unknown. Replying "done" could be
                 // false, so the request runs.
                 None if !matches!(response, Response::Started { .. }) => {
-                    self.state.request_order.retain(|other| other != id);
+                    self.state.request_order.retain(|other| **other != *id);
                 }
                 Some(_) | None => return Response::refused(Code::BadRequest, ID_REUSED),
             }
         }
 
         let response = run(self);
-        self.state.requests.insert(id.to_owned(), response.clone());
+        let id = Arc::<str>::from(id);
+        self.state.requests.insert(Arc::clone(&id), Arc::new(response.clone()));
         if !self.request_digest.is_empty() {
-            self.state.request_digests.insert(id.to_owned(), self.request_digest.clone());
+            self.state.request_digests.insert(Arc::clone(&id), self.request_digest.as_str().into());
         }
-        self.state.request_order.push_back(id.to_owned());
+        self.state.request_order.push_back(id);
 
         while self.state.request_order.len() > REQUESTS_KEPT {
             if let Some(oldest) = self.state.request_order.pop_front() {

@@ -22,7 +22,10 @@ pub(crate) mod upgrades;
 pub mod verdicts;
 pub mod workload;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
@@ -132,13 +135,14 @@ pub struct State {
     /// return.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub detached_upgrades: BTreeMap<ClusterId, UpgradeRecord>,
-    /// Responses to operators' requests by request id, so that a retry is idempotent.
-    pub requests: BTreeMap<String, Response>,
+    /// Responses to operators' requests by request id, so that a retry is idempotent. Copies of the
+    /// state share them: one is made for each log entry.
+    pub requests: BTreeMap<Arc<str>, Arc<Response>>,
     /// Their order of arrival, oldest first.
-    pub request_order: VecDeque<String>,
+    pub request_order: VecDeque<Arc<str>>,
     /// The digest of the request under each request ID. Earlier releases did not record it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub request_digests: BTreeMap<String, String>,
+    pub request_digests: BTreeMap<Arc<str>, Arc<str>>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -356,7 +360,7 @@ impl State {
 
     /// Returns the response that was given to a request.
     pub fn cached_response(&self, request_id: &str) -> Option<&Response> {
-        self.requests.get(request_id)
+        self.requests.get(request_id).map(Arc::as_ref)
     }
 }
 

@@ -64,7 +64,7 @@ fn a_start_is_a_repeat_only_if_it_asks_for_the_same() {
     // As an earlier release has recorded it.
     assert!(!is_other(&world, &first) && is_other(&world, &newer));
     let digest = requests::start_digest(&first, &hasher);
-    world.state.request_digests.insert("start-r1".to_owned(), digest);
+    world.state.request_digests.insert("start-r1".into(), digest.into());
     assert!(!is_other(&world, &first) && !is_other(&world, &colleague));
     assert!(is_other(&world, &newer) && is_other(&world, &slower));
 }
