@@ -301,6 +301,24 @@ pub const JUDGED: &[MutationCase] = &[
         "was taken up",
     ),
     mutation_case(
+        "s3-break-closes",
+        "cores/coordinator",
+        "operators::operator_commands::a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up",
+        "says(\"holds-closed\")",
+    ),
+    mutation_case(
+        "s8-witness-unheard",
+        "cores/coordinator",
+        "fencing::witness::an_enrolment_proves_nothing_and_an_operators_act_does",
+        "it may still be half-way",
+    ),
+    mutation_case(
+        "s10-calls-of-before-are-fine",
+        "cores/agent",
+        "temporary::settings_count_as_restored_only_after_pending_calls_of_an_earlier_process",
+        "left(&driver, asked(2, None))",
+    ),
+    mutation_case(
         "s3-reboot-unnoticed",
         "cores/agent",
         "restarts::an_undone_host_is_restarted_after_a_reboot_before_its_lock_closes",
