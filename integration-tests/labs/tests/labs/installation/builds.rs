@@ -287,9 +287,11 @@ async fn group_upgraded_with_a_member_behind(is_far_behind: bool) {
             wait_for_one_state(lab, &[leader]).await
         };
         let revoke = ["coordinator", "revoke", UNCOMMITTED_SERIAL];
-        let (answer, lost) = tokio::join!(lab.cli(&revoke), lose_majority);
-        lost?;
-        ensure!(answer?.ensure_answered().is_err(), "it had a majority");
+        // The command line would go on trying for minutes.
+        tokio::select! {
+            answer = lab.cli(&revoke) => bail!("it was answered without a majority: {answer:?}"),
+            lost = lose_majority => lost?,
+        }
 
         let newer = lab.paths().bin_dir();
         for number in [leader, behind] {
