@@ -424,10 +424,10 @@ fn ctrl_c_ends_a_watch_and_not_the_rollout() {
         let ended = watcher.wait_with_output().unwrap();
         let said = String::from_utf8(ended.stderr).unwrap();
         assert_eq!(ended.status.code(), Some(130), "{said}");
-        assert!(
-            said.contains(&format!("You only closed the view: rollout {id} continues")),
-            "{said}"
-        );
+        // On a busy machine the rollout reaches its pause before the signal.
+        let says =
+            |outcome| said.contains(&format!("You only closed the view: rollout {id} {outcome}"));
+        assert!(says("continues") || says("stays paused"), "{said}");
         common::until_told("its pause", async || {
             (grayfin(&lab, &["rollout", "resume", id]).await.code == 0).then_some(())
         })
