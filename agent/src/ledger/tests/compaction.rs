@@ -264,7 +264,11 @@ fn a_checkpoint_of_an_earlier_build_is_read_whole() {
     fn is_within(old: &serde_json::Value, new: &serde_json::Value) -> bool {
         match old.as_object() {
             Some(old) => {
-                old.iter().all(|(key, it)| new.get(key).is_some_and(|new| is_within(it, new)))
+                // Plans have lost these two, which had no effect.
+                let mut kept = old
+                    .iter()
+                    .filter(|(key, _)| !["late_stop_ms", "windows"].contains(&key.as_str()));
+                kept.all(|(key, it)| new.get(key).is_some_and(|new| is_within(it, new)))
             }
             None => old.is_array() == new.is_array() && (old.is_array() || old == new),
         }
