@@ -35,16 +35,18 @@ impl<T> Observed<T> {
 }
 
 impl Policy {
-    /// Reads the policy of a plan in an event or a ledger, which has `late_stop_ms`. In a
-    /// configuration an unknown key stays an error.
+    /// Reads the policy of a plan in an event or a ledger, which has `late_stop_ms`. Any other
+    /// unknown key is an error: a limit must not be passed over.
     ///
     /// Needed up to format 18.
     pub(crate) fn deserialize_stored<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Self, D::Error> {
-        /// A flattened field is given only the keys that it knows.
         #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
         struct Stored {
+            #[serde(rename = "late_stop_ms")]
+            _late_stop_ms: Option<u64>,
             #[serde(flatten)]
             policy: Policy,
         }
