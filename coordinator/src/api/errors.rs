@@ -97,8 +97,8 @@ pub(super) fn not_started(response: &PlanResponse) -> Status {
         );
     }
 
-    let [subject, evidence, remedy] =
-        [&first.subject, &first.evidence, &first.remedy].map(|it| ellipsize(it, TEXT_BYTES_MAX));
+    let [subject, evidence, remedy] = [&first.subject, &first.evidence, first.remedy.as_str()]
+        .map(|it| ellipsize(it, TEXT_BYTES_MAX));
     let message = format!("{}: {subject}: {evidence}; {remedy}", first.code);
     Status::with_error_details(
         refusal_kind(first.code),

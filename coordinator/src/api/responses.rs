@@ -164,7 +164,7 @@ fn failure(code: Code, subject: &str, evidence: &str) -> v1::Reason {
 
 fn reasons(reasons: &[Reason]) -> Vec<v1::Reason> {
     let to_message = |reason: &Reason| v1::Reason {
-        remedy: reason.remedy.clone(),
+        remedy: reason.remedy.to_string(),
         ..failure(reason.code, &reason.subject, &reason.evidence)
     };
     reasons.iter().map(to_message).collect()

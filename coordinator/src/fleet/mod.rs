@@ -31,7 +31,7 @@ use grayfin_proto::{
     },
 };
 use grayfin_types::{
-    CheckName, ClusterId, Code, DdbVersion, FleetRolloutId,
+    CheckName, ClusterId, Code, DdbVersion, FleetRolloutId, Remedy,
     fleet::{FleetConfig, FleetRequest, Strategy},
     reason::Reason,
 };
@@ -486,13 +486,14 @@ async fn check_and_start(
     Ok(())
 }
 
-fn refused_start_remedy(code: Code) -> &'static str {
+fn refused_start_remedy(code: Code) -> Remedy {
     if code == Code::PackageDiffers {
         "give its hosts the package with which the fleet rollout began, and it is retried \
              automatically; if this one is right, `grayfin fleet stop` and start another fleet \
              rollout"
+            .into()
     } else {
-        "it is retried automatically"
+        Remedy::automatic("it is retried automatically")
     }
 }
 

@@ -29,6 +29,7 @@ pub mod pipelines;
 pub mod plan;
 pub mod proofs;
 pub mod reason;
+pub mod remedy;
 pub mod rollback;
 pub mod rollout;
 mod rollout_kind;
@@ -53,6 +54,7 @@ pub use ids::{
 };
 pub use names::{CanaryState, CheckName, ChunkState, ObjectKind, RaftGroupKind, VolumePurpose};
 pub use reason::Code;
+pub use remedy::Remedy;
 pub use rollout_kind::RolloutKind;
 pub use version::DdbVersion;
 

@@ -1,7 +1,7 @@
 //! Why something waits, is refused or is unknown: [`Code`], [`Reason`], [`Observed`], and the
 //! results of checks.
 
-use crate::CheckName;
+use crate::{CheckName, remedy::Remedy};
 use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
@@ -319,9 +319,8 @@ impl<'de> Deserialize<'de> for Code {
 
 /// Why something waits or is refused: the one object that every surface shows.
 ///
-/// The texts are sent with the code, not derived from it for display. Coordinators, host agents and
-/// CLIs of different versions work together: each must be able to show a reason whose code it does
-/// not know. It reads such a code as [`Code::Internal`].
+/// The texts are stored with the code, not derived from it for display: they name hosts, files and
+/// commands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     /// The code, with a page in `docs/errors`.
@@ -331,7 +330,8 @@ pub struct Reason {
     /// What was seen.
     pub evidence: String,
     /// What clears it, with the exact command where there is one.
-    pub remedy: String,
+    #[serde(flatten)]
+    pub remedy: Remedy,
     /// The placeholder values of evidence and remedy, by name. A coordinator adds them when it
     /// sends the reason out. They are not stored: the effect of a command on the state must
     /// not depend on a build's catalogue.
@@ -371,12 +371,27 @@ impl Reason {
         code: Code,
         subject: impl Into<String>,
         evidence: impl Into<String>,
-        remedy: impl Into<String>,
+        remedy: impl Into<Remedy>,
     ) -> Self {
         let subject = subject.into();
         let evidence = evidence.into();
         let remedy = remedy.into();
         Self { code, subject, evidence, remedy, facts: None }
+    }
+
+    /// For a wait that has lasted too long: the remedy keeps its advice, and no longer says that
+    /// nobody has to act.
+    pub fn withdraw_promise(&mut self) {
+        self.remedy = std::mem::take(&mut self.remedy).without_promise();
+        if self.remedy.is_empty() {
+            self.remedy =
+                format!("`grayfin help {code}` says what to check", code = self.code).into();
+        }
+    }
+
+    /// Appends a clause to the remedy.
+    pub fn add_advice(&mut self, advice: impl Into<Remedy>) {
+        self.remedy = std::mem::take(&mut self.remedy).then(advice);
     }
 
     /// Whether its subject is this node.

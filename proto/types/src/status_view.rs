@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Code, HostId,
+    Code, HostId, Remedy,
     health::ClusterHealth,
     reason::Responsible,
     reason::{CheckDecision, CheckReport},
@@ -70,7 +70,8 @@ pub struct Wait {
     #[serde(rename = "who")]
     pub responsible: Responsible,
     /// How to clear it, with the exact command if there is one.
-    pub remedy: String,
+    #[serde(flatten)]
+    pub remedy: Remedy,
 }
 
 /// An action that the operator can take now.

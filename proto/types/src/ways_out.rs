@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, HostId, RolloutId, edited_files::EditChoice, plan::PlanRequest, reason::Reason,
-    text::shell_quote,
+    ClusterId, HostId, Remedy, RolloutId, edited_files::EditChoice, plan::PlanRequest,
+    reason::Reason, text::shell_quote,
 };
 
 /// What an operator wants after a failure.
@@ -398,8 +398,9 @@ pub fn repair_command(cluster: &ClusterId) -> String {
 }
 
 /// How the remedy of every halt ends.
-pub fn halt_remedy(cluster: &ClusterId) -> String {
-    format!("choose a way out with `{}`", repair_command(cluster))
+pub fn halt_remedy(cluster: &ClusterId) -> Remedy {
+    let command = repair_command(cluster);
+    Remedy::from(format!("choose a way out with `{command}`")).with_command(command)
 }
 
 /// What `rollout repair` asks the coordinator.

@@ -34,7 +34,7 @@ fn describe_steps(state: &State, cluster: &ClusterId, rollout: Option<&RolloutId
         let step = if matches!(why.code, Code::NodeLost | Code::ClientsAffected) {
             format!("{}: {}", why.subject, why.remedy)
         } else {
-            why.remedy.clone()
+            why.remedy.to_string()
         };
         if steps.len() < REMEDIES_MAX && !steps.contains(&step) {
             steps.push(step);

@@ -8,7 +8,7 @@
 //! rollout reads them before its own canary drops their table.
 
 use grayfin_types::{
-    ClusterId, Code, HostId, RolloutId,
+    ClusterId, Code, HostId, Remedy, RolloutId,
     reason::Reason,
     rollout::{CanaryStatus, DataLoss, LossAcknowledgement, RolloutState, UnverifiedRows},
     text::format_count,
@@ -171,7 +171,7 @@ pub(crate) fn rest_obstacle(rollout: &Rollout) -> Option<Reason> {
         Code::FactUnknown,
         canary.wrote.iter().find(|host| !is_read(host))?.as_str(),
         "the canary's rows that it wrote are read back now",
-        "it ends automatically, as long as the host agent is connected",
+        Remedy::automatic("it ends automatically, as long as the host agent is connected"),
     ))
 }
 
@@ -186,10 +186,11 @@ pub(crate) fn missing_rows(Rollout { cluster, canary, .. }: &Rollout) -> Reason 
             total.lost,
             total.lost_examples.join(", ")
         ),
-        format!(
-            "find out what became of them before continuing, which reads them back again; {}",
-            halt_remedy(cluster)
-        ),
+        halt_remedy(cluster).wrap(|it| {
+            format!(
+                "find out what became of them before continuing, which reads them back again; {it}"
+            )
+        }),
     )
 }
 
@@ -208,10 +209,7 @@ pub(crate) fn vanished_table(rollout: &Rollout) -> Option<Reason> {
             Code::CanaryLoss,
             "canary",
             "its table has vanished, with rows that DolphinDB had acknowledged",
-            format!(
-                "find out whether somebody dropped it, and whether other tables are missing; {}",
-                halt_remedy(&rollout.cluster)
-            ),
+            halt_remedy(&rollout.cluster).wrap(|it| format!("find out whether somebody dropped it, and whether other tables are missing; {it}")),
         )
     })
 }

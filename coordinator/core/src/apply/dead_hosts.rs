@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias,
+    ClusterId, Code, HostId, NodeAlias, Remedy,
     ids::NodeRole,
     reason::{Observed, Reason},
     text::{join_names, quoted},
@@ -256,7 +256,7 @@ pub(crate) fn update_reasons(state: &State, rollout: &Rollout, reasons: &mut [Re
         {
             *why = dead_reason;
         } else if state.broken.iter().all(|it| it.rollout != rollout.id) {
-            why.remedy.clear();
+            why.remedy = Remedy::default();
         }
     }
 }

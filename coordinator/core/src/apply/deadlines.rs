@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    Code, HostId, RolloutId,
+    Code, HostId, Remedy, RolloutId,
     notifications::NotificationKind,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
@@ -16,9 +16,8 @@ use crate::{
     apply::{
         Applier,
         notifications::{enqueue, gone_feed_notification, rollout_notification},
-        operator_actions::{self, is_busy},
+        operator_actions::is_busy,
     },
-    legacy::text::{names_command, promises_automatic_end},
     state::{
         Rollout, StagingProgress, State,
         commands::Response,
@@ -40,8 +39,8 @@ pub(crate) fn running_step(rollout: &Rollout) -> Option<(&HostId, Step)> {
     })
 }
 
-/// A rollout's waits as people read them: the alarms first, and no promise that a deadline has
-/// broken.
+/// A rollout's waits as people read them: the alarms first. An overdue wait no longer claims to
+/// clear by itself.
 pub(crate) fn shown_waits(state: &State, rollout: &Rollout, waits: Vec<Reason>) -> Vec<Reason> {
     let mut reasons = Vec::new();
     if !state.alarms.is_empty() && state.is_latest(rollout) {
@@ -56,31 +55,17 @@ pub(crate) fn shown_waits(state: &State, rollout: &Rollout, waits: Vec<Reason>) 
         let alarms = state.clusters_of(rollout).flat_map(|it| state.alarm_reasons(it));
         reasons.extend(alarms.filter(|why| !is_repeated(why)).cloned());
     }
-    reasons.extend(with_deadlines(state, rollout, waits));
+    reasons.extend(with_deadlines(rollout, waits));
     reasons
 }
 
-/// For an overdue rollout, puts the overdue waits first and makes their remedies say what to check.
-fn with_deadlines(state: &State, rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
+/// For an overdue rollout, puts the overdue waits first and withdraws their promises.
+fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
     if !rollout.is_overdue() {
         return waits;
     }
 
-    let break_command =
-        state.lock_of(&rollout.id).map(|lock| operator_actions::break_command(state, lock));
-    for why in &mut waits {
-        let code = why.code;
-        let last_resort = break_command.as_deref().filter(|it| names_command(&why.remedy, it));
-        if WaitClass::of(code) == WaitClass::Recovery {
-            "see `getRecoveryTaskStatus()` on the leading DolphinDB controller"
-                .clone_into(&mut why.remedy);
-        } else if why.remedy.is_empty() || promises_automatic_end(&why.remedy) {
-            why.remedy = format!("`grayfin help {code}` says what to check");
-        }
-        if let Some(command) = last_resort.filter(|it| !names_command(&why.remedy, it)) {
-            why.remedy = operator_actions::with_last_resort(&why.remedy, command);
-        }
-    }
+    waits.iter_mut().for_each(Reason::withdraw_promise);
     let is_stalled = rollout.is_overdue_for(WaitClass::Step)
         || (waits.is_empty() && rollout.is_overdue_for(WaitClass::Other));
     if is_stalled {
@@ -93,7 +78,7 @@ fn with_deadlines(state: &State, rollout: &Rollout, mut waits: Vec<Reason>) -> V
     });
     // No way out works before the coordinator is recovered.
     if let Some(first) = waits.first_mut().filter(|it| it.code != Code::CoordinatorRefused) {
-        first.remedy = format!("{}; {}", first.remedy, overdue_remedy(rollout));
+        first.add_advice(overdue_remedy(rollout));
     }
     waits
 }
@@ -122,14 +107,14 @@ fn stall_reason(rollout: &Rollout) -> Reason {
     }
 }
 
-fn overdue_remedy(rollout: &Rollout) -> String {
+fn overdue_remedy(rollout: &Rollout) -> Remedy {
     let has_menu = rollout.plan.kind().controls_nodes()
         && rollout.state != RolloutState::Aborting
         && !rollout.current_host().is_some_and(is_busy);
     if has_menu {
-        format!("otherwise, {remedy}", remedy = halt_remedy(&rollout.cluster))
+        halt_remedy(&rollout.cluster).wrap(|remedy| format!("otherwise, {remedy}"))
     } else {
-        format!("`grayfin explain {id}` lists what you can do now", id = rollout.id)
+        format!("`grayfin explain {id}` lists what you can do now", id = rollout.id).into()
     }
 }
 
@@ -162,7 +147,7 @@ impl Applier<'_> {
 
     fn notify_overdue(&mut self, id: &RolloutId) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let waits = with_deadlines(self.state, rollout, rollout.waiting.clone());
+        let waits = with_deadlines(rollout, rollout.waiting.clone());
         let reason = waits
             .iter()
             .find(|why| rollout.is_overdue_for(WaitClass::of(why.code)))

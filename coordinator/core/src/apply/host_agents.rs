@@ -594,7 +594,8 @@ impl Applier<'_> {
             (None, None) => format!(
                 "`grayfin rollout retry {id}`, or end the rollout with `grayfin rollout abort \
                  {id}`"
-            ),
+            )
+            .into(),
         };
         Reason::new(code, host.to_string(), message, remedy)
     }

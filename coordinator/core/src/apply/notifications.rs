@@ -163,7 +163,7 @@ pub(crate) fn rollout_notification(
         },
         event,
         text: notification_text(rollout, event, reason),
-        remedy: reason.map(|reason| reason.remedy.clone()).unwrap_or_default(),
+        remedy: reason.map(|reason| reason.remedy.to_string()).unwrap_or_default(),
         cluster: Some(rollout.cluster.clone()),
         rollout: Some(rollout.id.clone()),
         state: Some(rollout.state),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, Token,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, Remedy, RolloutId, Token,
     fleet::RolloutOptions,
     host::{NodeFacts, NodeSpec},
     host_sequence::SequenceState,
@@ -403,9 +403,9 @@ fn format_break_command(cluster: &ClusterId, lock: &HostLock) -> String {
     format!("grayfin lock break {cluster} --token {}", lock.token)
 }
 
-/// Adds the way out of a wait that not even an abort ends.
-pub(crate) fn with_last_resort(remedy: &str, command: &str) -> String {
-    format!("{remedy}; only if that cannot be repaired: `{command}`")
+/// The way out of a wait that not even an abort ends.
+pub(crate) fn last_resort(command: &str) -> String {
+    format!("only if that cannot be repaired: `{command}`")
 }
 
 /// What a host agent is needed for.
@@ -542,10 +542,11 @@ pub fn start_agent_remedy(host: &HostId) -> String {
 }
 
 /// Describes where to look when a host agent stops probing.
-pub(crate) fn reprobe_remedy(host: Option<&HostId>) -> String {
+pub(crate) fn reprobe_remedy(host: Option<&HostId>) -> Remedy {
     let command = host.map_or_else(
         || "`grayfin hosts`".to_owned(),
         |host| format!("`journalctl -u grayfin-agent` on {host}"),
     );
-    format!("Grayfin probes again automatically; if this stays, see {command}")
+    Remedy::automatic("Grayfin probes again automatically")
+        .then(format!("if this stays, see {command}"))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, RolloutId, Token, VolumePurpose,
+    ClusterId, Code, HostId, NodeAlias, Remedy, RolloutId, Token, VolumePurpose,
     events::EventBody,
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
     ids::NodeRole,
@@ -95,13 +95,15 @@ pub(crate) fn outstanding_settings(
                     describe_changes(&requested.changes)
                 ),
                 "they are restored when the host that is upgraded is up again; if that takes \
-                 long, as soon as the other hosts have disk space for its replicas",
+                 long, as soon as the other hosts have disk space for its replicas"
+                    .into(),
             )
         } else {
             (
                 "the DolphinDB controllers do not have the temporary settings of this lock"
                     .to_owned(),
-                "it continues automatically; if this stays, pause and resume the rollout",
+                Remedy::automatic("it continues automatically")
+                    .then("if this stays, pause and resume the rollout"),
             )
         };
         reasons.push(Reason::new(Code::DebtOpen, cluster.to_string(), evidence, remedy));

@@ -258,7 +258,7 @@ fn no_window_reason(
     let Some(CalendarCoverage { text, remedy }) = calendar else {
         return no_window(evidence);
     };
-    Reason { remedy, ..no_window(format!("{evidence}, and {text}")) }
+    Reason { remedy: remedy.into(), ..no_window(format!("{evidence}, and {text}")) }
 }
 
 /// Explains that the known maintenance windows do not suffice for every host of a cluster.

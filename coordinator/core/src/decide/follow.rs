@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::canary::CanaryRate;
 use grayfin_types::{
-    ClusterId, Code, HostId, Token,
+    ClusterId, Code, HostId, Remedy, Token,
     cluster::ClusterFacts,
     host::{HostFacts, NodeFacts, NodeSpec, ProcessState},
     reason::{CheckReport, Observed, Reason},
@@ -211,7 +211,8 @@ impl<'a> RolloutDecider<'a> {
             let blocker = self.waiting.first_mut().filter(|why| why.code != Code::Soaking);
             if let Some((why, lock)) = blocker.zip(self.state.lock_of(&self.rollout.id)) {
                 let command = operator_actions::break_command(self.state, lock);
-                why.remedy = operator_actions::with_last_resort(&why.remedy, &command);
+                why.withdraw_promise();
+                why.add_advice(operator_actions::last_resort(&command));
             }
             return;
         }
@@ -234,9 +235,12 @@ impl<'a> RolloutDecider<'a> {
         self.commands.push(Cmd::Halt { rollout, reason: why });
     }
 
-    fn timeout_remedy(&self, why: &Reason) -> String {
+    fn timeout_remedy(&self, why: &Reason) -> Remedy {
         if self.rollout.plan.kind().is_turn() {
-            return format!("{}; then `grayfin rollout resume {}`", why.remedy, self.rollout.id);
+            let mut why = why.clone();
+            why.withdraw_promise();
+            let id = &self.rollout.id;
+            return why.remedy.wrap(|it| format!("{it}; then `grayfin rollout resume {id}`"));
         }
         let repair = halt_remedy(&self.rollout.cluster);
         // Only these causes keep their own remedy, because a person must act before any way out
@@ -250,7 +254,7 @@ impl<'a> RolloutDecider<'a> {
             .find(|(_, node)| why.is_about(&node.spec.alias) && self.rollout.is_old_node_down(why));
         let start_remedy =
             old_node.map(|(host, node)| operator_actions::start_now_remedy(host, node));
-        format!("{}; {repair}", start_remedy.as_ref().unwrap_or(&why.remedy))
+        start_remedy.map_or_else(|| why.remedy.clone(), Remedy::from).then(repair)
     }
 
     /// Brings the locked host up, stops the canary, reads its rows back, and ends the rollout.
@@ -316,14 +320,13 @@ fn main_timeout_cause(waiting: &[Reason]) -> Option<&Reason> {
 }
 
 /// The remedy for a problem that a host agent reports while its step keeps trying.
-fn step_problem_remedy(code: Code) -> &'static str {
+fn step_problem_remedy(code: Code) -> Remedy {
     if code == Code::VolumeSilent {
-        "see whether its server runs: the host agent continues as soon as it \
-                         answers"
+        "see whether its server runs: the host agent continues as soon as it answers".into()
     } else if code == Code::NodeHung {
-        "it continues automatically when the process answers or has ended"
+        Remedy::automatic("it continues automatically when the process answers or has ended")
     } else {
-        "correct what it names: the host agent continues as soon as the node starts"
+        "correct what it names: the host agent continues as soon as the node starts".into()
     }
 }
 
@@ -332,7 +335,9 @@ fn soaking_reason(run: &HostRun, evidence: String) -> Reason {
         Code::Soaking,
         run.host.to_string(),
         evidence,
-        "it continues automatically; a problem or another DolphinDB leader begins the time anew",
+        Remedy::automatic(
+            "it continues automatically; a problem or another DolphinDB leader begins the time anew",
+        ),
     )
 }
 

@@ -70,7 +70,8 @@ impl RolloutDecider<'_> {
 
     /// For what a node has shown. The advice of its check is for a rollout that still waits.
     pub(super) fn with_halt_remedy(&self, why: &Reason) -> Reason {
-        let remedy = format!("find the cause in its log; {}", halt_remedy(&self.rollout.cluster));
+        let remedy = halt_remedy(&self.rollout.cluster)
+            .wrap(|it| format!("find the cause in its log; {it}"));
         Reason { remedy, ..why.clone() }
     }
 

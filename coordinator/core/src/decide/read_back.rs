@@ -1,7 +1,9 @@
 //! Has the canary's rows read back (S11): after each host, at the end, in an abort, and for an
 //! earlier rollout.
 
-use grayfin_types::{Code, HostId, reason::Reason, rollout::CanaryStatus, rule::check_rule};
+use grayfin_types::{
+    Code, HostId, Remedy, reason::Reason, rollout::CanaryStatus, rule::check_rule,
+};
 
 use crate::{
     apply::{
@@ -114,7 +116,7 @@ impl RolloutDecider<'_> {
     /// The reason for waiting on a host's read-back, with its remedy. No other host can read those
     /// rows back.
     fn awaited_rows_reason(&self, host: &HostId) -> Reason {
-        let reason = |evidence: &str, remedy: String| {
+        let reason = |evidence: &str, remedy: Remedy| {
             let evidence = format!("the canary's rows that it wrote {evidence}");
             Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
         };
@@ -123,12 +125,14 @@ impl RolloutDecider<'_> {
         match operator_actions::read_only_reason(self.state, cluster, host, Work::WithoutLock) {
             Some(read_only) => reason(&format!("wait: {}", read_only.evidence), read_only.remedy),
             None if self.view.is_connected(host) => {
-                let remedy = "it ends automatically, as long as the host agent is connected";
-                reason("are read back now", remedy.to_owned())
+                let remedy = Remedy::automatic(
+                    "it ends automatically, as long as the host agent is connected",
+                );
+                reason("are read back now", remedy)
             }
             None => {
                 let remedy = remedy_or_declare_dead(self.state, self.view, host);
-                reason("wait: its host agent is not connected", remedy)
+                reason("wait: its host agent is not connected", remedy.into())
             }
         }
     }
@@ -158,7 +162,8 @@ impl RolloutDecider<'_> {
         let reasons: Vec<Reason> = (canary.checks.iter().filter(is_awaited))
             .map(|(host, _)| {
                 let evidence = "the canary's rows that it wrote are read back now";
-                let remedy = "the abort ends automatically, also if they cannot be read";
+                let remedy =
+                    Remedy::automatic("the abort ends automatically, also if they cannot be read");
                 Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
             })
             .collect();
@@ -201,7 +206,7 @@ impl RolloutDecider<'_> {
                 Code::CanaryDown,
                 cluster.as_str(),
                 evidence,
-                "it ends automatically, as long as the host agent is connected",
+                Remedy::automatic("it ends automatically, as long as the host agent is connected"),
             ));
         } else {
             self.waiting.extend(data_loss::unverified(earlier));

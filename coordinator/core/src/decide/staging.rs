@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, RolloutId, Token,
+    Code, HostId, NodeAlias, Remedy, RolloutId, Token,
     host::{HostFacts, ProcessState},
     host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
@@ -319,8 +319,10 @@ impl RolloutDecider<'_> {
                 "it is prepared; its nodes are watched for {} before other hosts are prepared",
                 format_time_progress(self.now_ms.saturating_sub(since_ms), needed_ms)
             ),
-            "it continues automatically; `stage_watch_ms` in the coordinator's policy says how \
+            Remedy::automatic("it continues automatically").then(
+                "`stage_watch_ms` in the coordinator's policy says how \
              long",
+            ),
         ))
     }
 
@@ -365,10 +367,8 @@ impl RolloutDecider<'_> {
                  directory. No other host was prepared since",
                 changes.join(", ")
             ),
-            format!(
-                "find out what ended it, and keep it from doing so; {}",
-                halt_remedy(&self.rollout.cluster)
-            ),
+            halt_remedy(&self.rollout.cluster)
+                .wrap(|it| format!("find out what ended it, and keep it from doing so; {it}")),
         );
 
         let watched = StagingWatch {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion,
+    ClusterId, Code, DdbVersion, Remedy,
     fleet::{ClusterPlan, ClusterState, FleetPlan, Readiness, RolloutOptions, Strategy, WavePlan},
     plan::REPAIR_WINDOW,
     reason::{Reason, Responsible},
@@ -221,8 +221,14 @@ impl<'a> FleetRolloutView<'a> {
         blocker: Blocker<'_>,
     ) -> Option<(Reason, Option<u64>)> {
         let name = cluster.as_str();
-        let queued_reason =
-            |text: &str| Reason::new(Code::TurnToCome, "", text, "its turn comes automatically");
+        let queued_reason = |text: &str| {
+            Reason::new(
+                Code::TurnToCome,
+                "",
+                text,
+                Remedy::automatic("its turn comes automatically"),
+            )
+        };
         let why = match blocker {
             Blocker::Disconnected if self.state.hosts_of(cluster).next().is_none() => Reason::new(
                 Code::AgentMissing,
@@ -642,7 +648,7 @@ fn plan_cluster(
         text,
         code: reason.as_ref().map(|reason| reason.code),
         responsible: who_must_act(readiness, reason.as_ref()),
-        remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
+        remedy: reason.map(|reason| reason.remedy.into()).unwrap_or_default(),
         takes_ms: (!hosts_ms.is_empty()).then_some(takes_ms),
         begins_ms: times.and_then(|times| times.begins_ms),
         ends_ms: times.and_then(|times| times.ends_ms),

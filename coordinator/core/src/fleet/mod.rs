@@ -14,7 +14,7 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias,
+    ClusterId, Code, HostId, NodeAlias, Remedy,
     fleet::{ClusterState, FleetConfig, Strategy},
     host::ProcessState,
     ids::NodeRole,
@@ -236,8 +236,12 @@ fn await_repair(
     }
 
     let evidence = format!("a host of {other} is left down, and is repaired first");
-    let reason =
-        Reason::new(Code::TurnToCome, why.subject, evidence, "its turn comes automatically");
+    let reason = Reason::new(
+        Code::TurnToCome,
+        why.subject,
+        evidence,
+        Remedy::automatic("its turn comes automatically"),
+    );
     Some(CheckOutcome { reason: Some(reason), blocked: false, ..outcome.clone() })
 }
 

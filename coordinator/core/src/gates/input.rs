@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    CheckName, ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutKind,
+    CheckName, ClusterId, Code, DdbVersion, HostId, NodeAlias, Remedy, RolloutKind,
     cluster::{self, ChunkFacts, ClusterFacts, ClusterNode},
     host::{HostFacts, PendingSetting, ProcessState, WorkloadFacts},
     ids::NodeRole,
@@ -497,7 +497,8 @@ impl<'a> GateInput<'a> {
             Code::FactUnknown,
             self.cluster.to_string(),
             format!("{fact_name} is unknown: {why}"),
-            "Grayfin probes again automatically; if this stays, fix what is named here",
+            Remedy::automatic("Grayfin probes again automatically")
+                .then("if this stays, fix what is named here"),
         )
     }
 
@@ -507,7 +508,8 @@ impl<'a> GateInput<'a> {
             Code::FactUnknown,
             host.to_string(),
             format!("{fact_name} is unknown: {why}"),
-            format!("Grayfin probes again automatically; if this stays, fix it on {host}"),
+            Remedy::automatic("Grayfin probes again automatically")
+                .then(format!("if this stays, fix it on {host}")),
         )
     }
 
@@ -591,7 +593,7 @@ pub(super) fn unidentified_executable(facts: &HostFacts) -> Option<Reason> {
         remedy: "start one node, so that its version is known. Take the DolphinDB agent, which \
                  keeps no metadata; but first call `setDatanodeRestartInterval(0)` on the \
                  controllers, if they restart data nodes"
-            .to_owned(),
+            .into(),
         ..GateInput::unknown_host_fact(&facts.host, "the host's version", why)
     })
 }

@@ -63,6 +63,6 @@ impl GateInput<'_> {
             ),
             Some(_) | None => return unknown,
         };
-        Reason { remedy, ..unknown }
+        Reason { remedy: remedy.into(), ..unknown }
     }
 }

@@ -1,7 +1,9 @@
 //! The one rule for who is woken. Screens, notifications and metrics call a cluster urgent while it
 //! may not serve, or has a concern. An alarm is the same, once it has lasted.
 
-use grayfin_types::{Code, HostId, reason::Reason, text::format_count, ways_out::halt_remedy};
+use grayfin_types::{
+    Code, HostId, Remedy, reason::Reason, text::format_count, ways_out::halt_remedy,
+};
 
 use crate::{
     apply::{
@@ -61,23 +63,23 @@ impl<'a> LossReview<'a> {
             .filter(|_| !latest.state.is_final() || latest.has_open_loss())
     }
 
-    fn client_remedy(&self, row: &ServingNode<'_>, fault: ClientFault) -> String {
+    fn client_remedy(&self, row: &ServingNode<'_>, fault: ClientFault) -> Remedy {
         let machine = row.node.machine();
         let is_untested = row.writes == Some(ProbeState::FailedEarlier)
             && self.state.active_rollout(self.cluster).is_none();
         match (fault, row.node.host) {
             (ClientFault::Hang { pid }, _) => {
-                format!("if its log shows no progress, end it: `kill -9 {pid}` on {machine}")
+                format!("if its log shows no progress, end it: `kill -9 {pid}` on {machine}").into()
             }
             (ClientFault::Writes, Some(host)) if is_untested => self.retest_remedy(host),
             (ClientFault::Queries | ClientFault::Writes | ClientFault::Slow, _) => {
-                "see its log, and point its clients at other nodes".to_owned()
+                "see its log, and point its clients at other nodes".into()
             }
         }
     }
 
     /// Without a rollout, no test row can show that a node accepts writes again.
-    fn retest_remedy(&self, host: &HostId) -> String {
+    fn retest_remedy(&self, host: &HostId) -> Remedy {
         let Self { state, view, cluster, .. } = *self;
         if state.has_failed_hosts(cluster) || mixed_versions(state, view, cluster).is_some() {
             return halt_remedy(cluster);
@@ -86,7 +88,7 @@ impl<'a> LossReview<'a> {
         format!(
             "see its log; `grayfin rollout restart {cluster} --host {host}` tests its writes again. \
              Only if you know that they work: `grayfin host mute {target} --reason REASON`"
-        )
+        ).into()
     }
 }
 

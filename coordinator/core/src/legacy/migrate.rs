@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, RolloutId, Token,
-    reason::Reason,
+    ClusterId, Code, Remedy, RolloutId, Token,
+    reason::{Reason, Responsible},
     rollout::RolloutState,
     temporary_settings::{TemporarySetting, merge_changes},
-    ways_out::halt_remedy,
+    ways_out::{halt_remedy, repair_command},
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -88,6 +88,7 @@ pub fn migrate(mut stored: Value) -> serde_json::Result<State> {
         adopt_loss(rollout);
         // Up to format 15, alarms were among the waits.
         rollout.waiting.retain(|why| !is_alarm(why.code));
+        parse_remedies(rollout);
     }
     for (cluster, failures) in &former.failures {
         expand_failures(&mut state, cluster, &failures.versions);
@@ -171,6 +172,25 @@ fn replace_advice(rollout: &mut Rollout) {
         copy.remedy.clone_from(&remedy);
     }
     halt.remedy = remedy;
+}
+
+/// Up to format 18 a remedy was only a text.
+fn parse_remedies(rollout: &mut Rollout) {
+    let repair = repair_command(&rollout.cluster);
+    let Halt { reason, causes, .. } = &mut rollout.halt;
+    for why in rollout.waiting.iter_mut().chain(reason).chain(causes) {
+        let text = why.remedy.to_string();
+        let (promise, advice) = text.split_once("; ").unwrap_or((&text, ""));
+        if why.code.responsible() == Responsible::Automatic && promise.contains("automatically") {
+            why.remedy = Remedy::automatic(promise);
+            if !advice.is_empty() {
+                why.add_advice(advice);
+            }
+        }
+        if text.contains(&repair) && !why.remedy.names_command(&repair) {
+            why.remedy = why.remedy.clone().with_command(repair.clone());
+        }
+    }
 }
 
 /// A later cause may have replaced the first one without a new check, so the first counts until its

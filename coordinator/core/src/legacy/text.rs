@@ -14,17 +14,3 @@ pub(crate) fn staging_finding(message: &str) -> &str {
 pub(crate) fn plugin_dir_name(plugin: &str) -> &str {
     plugin.split(' ').next().unwrap_or(plugin)
 }
-
-/// Whether a remedy says that nobody has to act.
-///
-/// Needed up to format 16.
-pub(crate) fn promises_automatic_end(remedy: &str) -> bool {
-    remedy.contains("automatically")
-}
-
-/// Only a wait's remedy says whether breaking the lock is its way out.
-///
-/// Needed up to format 18.
-pub(crate) fn names_command(remedy: &str, command: &str) -> bool {
-    remedy.contains(command)
-}

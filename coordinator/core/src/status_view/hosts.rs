@@ -1,7 +1,7 @@
 //! The status of each host of a rollout, and why the rollout waits or has halted.
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, RolloutId, RolloutKind,
+    Code, HostId, NodeAlias, Remedy, RolloutId, RolloutKind,
     host::ProcessState,
     host_sequence::LeaveDownStatus,
     host_sequence::{ReportKind, SequenceState},
@@ -601,7 +601,7 @@ fn current_findings(
     view.excuse_restart(rollout, findings.reasons_mut(), now_ms);
     if rollout.state == RolloutState::Halted {
         // The checks' remedies are for a waiting rollout. After a halt, the ways out replace them.
-        findings.reasons_mut().into_iter().for_each(|why| why.remedy.clear());
+        findings.reasons_mut().into_iter().for_each(|why| why.remedy = Remedy::default());
     }
     findings
 }

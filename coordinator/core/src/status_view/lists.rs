@@ -664,7 +664,7 @@ fn merged_remedies(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
     let mut remedies: Vec<&str> = Vec::new();
     for reason in reasons.iter().filter(|it| it.code == first.code || is_always_shown(it)) {
-        if !remedies.iter().any(|listed| listed.ends_with(&reason.remedy)) {
+        if !remedies.iter().any(|listed| listed.ends_with(reason.remedy.as_str())) {
             remedies.push(&reason.remedy);
         }
     }

@@ -359,7 +359,8 @@ impl LeadersView<'_> {
         for wait in waits.iter_mut().filter(|wait| wait.code == halted.code) {
             wait.responsible = Responsible::Automatic;
             wait.remedy =
-                format!("when the work on {} has ended, you decide what comes next", run.host);
+                format!("when the work on {} has ended, you decide what comes next", run.host)
+                    .into();
         }
     }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use grayfin_types::{
-    ChunkState, ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId,
+    ChunkState, ClusterId, Code, DdbVersion, HostId, NodeAlias, Remedy, RolloutId,
     cluster::{
         BaselineComparison, BaselineRef, BaselineRequest, ChunkFacts, ClusterFacts,
         DEFAULT_ELECTION_TICK, UnsettledChunk,
@@ -274,7 +274,7 @@ impl View {
                  them so far",
                 lists_by_host.len()
             ),
-            "the others do it automatically, one after the other",
+            Remedy::automatic("the others do it automatically, one after the other"),
         ))
     }
 

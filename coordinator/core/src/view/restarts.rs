@@ -1,7 +1,7 @@
 //! Which nodes are missing because Grayfin restarts them. They need nobody.
 
 use grayfin_types::{
-    Code, HostId,
+    Code, HostId, Remedy,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
 };
@@ -45,8 +45,9 @@ impl View {
         for why in reasons {
             if why.code == Code::NodeDown && host.nodes.iter().any(|it| why.is_about(&it.alias)) {
                 why.code = Code::NodeProbed;
-                "Grayfin is restarting it, and continues automatically when it is seen up"
-                    .clone_into(&mut why.remedy);
+                why.remedy = Remedy::automatic(
+                    "Grayfin is restarting it, and continues automatically when it is seen up",
+                );
             }
         }
     }

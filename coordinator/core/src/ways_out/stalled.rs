@@ -47,7 +47,7 @@ pub(super) fn stalled_checks(
         let decision = check.evaluate(&input);
         let why =
             decision.reasons().iter().find(|why| verdict(why.code).check() == Some(*check))?;
-        Some((*check, Reason { remedy: remedy(why.code), ..why.clone() }))
+        Some((*check, Reason { remedy: remedy(why.code).into(), ..why.clone() }))
     };
     groups.flatten().filter_map(still_waits).collect()
 }

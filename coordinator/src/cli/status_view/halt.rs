@@ -91,7 +91,7 @@ impl HaltScreen<'_> {
     }
 
     fn leads_to_repair(&self, wait: &Wait) -> bool {
-        wait.remedy.contains(&repair_command(&self.ways_out.cluster))
+        wait.remedy.names_command(&repair_command(&self.ways_out.cluster))
     }
 
     /// Each with its translation, which is too slow to repeat for every level of detail.

@@ -11,7 +11,7 @@ mod recording;
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId,
+    ClusterId, Code, DdbVersion, HostId, Remedy,
     plan::{PlanRequest, undo_loss_name},
     reason::Reason,
     rollout::RolloutState,
@@ -31,7 +31,7 @@ pub fn host_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Rea
     let id = &failure.rollout;
     let remedy = match state.rollouts.get(id) {
         Some(rollout) if !rollout.state.is_final() => {
-            format!("`grayfin explain {id}` says what it waits for")
+            format!("`grayfin explain {id}` says what it waits for").into()
         }
         _ if state.is_left_down(cluster, host) => return left_down_reason(state, cluster, failure),
         _ => repair_remedy(state, cluster, host),
@@ -46,12 +46,13 @@ pub(crate) fn describe_host(state: &State, cluster: &ClusterId, failure: &Failur
         .map_or_else(|| failure.describe(), FailedHost::describe)
 }
 
-pub(crate) fn repair_remedy(state: &State, cluster: &ClusterId, host: &HostId) -> String {
+pub(crate) fn repair_remedy(state: &State, cluster: &ClusterId, host: &HostId) -> Remedy {
     let repair = repair_command(cluster);
     let target = acknowledge_target(state, cluster, host);
-    format!(
+    let text = format!(
         "`{repair}`. Only if it is healthy: `grayfin host acknowledge {target} --reason REASON`"
-    )
+    );
+    Remedy::from(text).with_command(repair)
 }
 
 pub(crate) fn left_down_reason(state: &State, cluster: &ClusterId, failure: &Failure) -> Reason {
@@ -66,7 +67,12 @@ pub(crate) fn left_down_reason(state: &State, cluster: &ClusterId, failure: &Fai
         "`{repair}`. Only if another host must go first: `grayfin host acknowledge {target} \
          --reason REASON`"
     );
-    Reason::new(Code::HostLeftDown, host.as_str(), evidence, remedy)
+    Reason::new(
+        Code::HostLeftDown,
+        host.as_str(),
+        evidence,
+        Remedy::from(remedy).with_command(repair),
+    )
 }
 
 /// How `host acknowledge` names a host, so that it clears nothing in the other clusters of its
@@ -126,9 +132,11 @@ pub(crate) fn finish_upgrade_remedy(
     view: &View,
     cluster: &ClusterId,
     newest: &DdbVersion,
-) -> String {
+) -> Remedy {
     if state.has_failed_hosts(cluster) {
-        return format!("repair the failed host first: `{}`", repair_command(cluster));
+        let command = repair_command(cluster);
+        return Remedy::from(format!("repair the failed host first: `{command}`"))
+            .with_command(command);
     }
 
     let latest = state
@@ -142,18 +150,20 @@ pub(crate) fn finish_upgrade_remedy(
         && !rollback::has_failed(state, rollout)
     {
         let command = accept_lost_undos(state, view, rollout.repeat_request()).start_command();
-        return format!("finish the rollback first: `{command}`");
+        return format!("finish the rollback first: `{command}`").into();
     }
 
     // Only the ways out know whether the version is still suspect.
     if state.failed_version(cluster, newest).is_some() {
-        return format!("{newest} has failed in this cluster, so {}", halt_remedy(cluster));
+        return halt_remedy(cluster)
+            .wrap(|it| format!("{newest} has failed in this cluster, so {it}"));
     }
     let request = upgrade_request(state, cluster, newest);
     format!(
         "finish the upgrade first: `{}`",
         accept_lost_undos(state, view, request).start_command()
     )
+    .into()
 }
 
 /// Adds the consent for each host of the request whose files were replaced.

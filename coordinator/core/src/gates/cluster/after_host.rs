@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    ChunkState, Code, DdbVersion, HostId, NodeAlias,
+    ChunkState, Code, DdbVersion, HostId, NodeAlias, Remedy,
     cluster::{DEFAULT_ELECTION_TICK, UnsettledChunk},
     host::{HostFacts, ProcessState},
     ids::NodeRole,
@@ -70,7 +70,8 @@ fn not_caught_up(alias: &NodeAlias, evidence: String) -> Reason {
         Code::NotCaughtUp,
         alias.to_string(),
         evidence,
-        "it catches up automatically; if this stays, see the log of this DolphinDB controller",
+        Remedy::automatic("it catches up automatically")
+            .then("if this stays, see the log of this DolphinDB controller"),
     )
 }
 
@@ -155,14 +156,19 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     }
     let chunks = input.chunks()?;
     let mut verdict = GateVerdict::default();
-    let remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB \
-                  controller shows how far it is";
+    let remedy = Remedy::automatic("it ends automatically")
+        .then("getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is");
 
     let recovering: Vec<&UnsettledChunk> =
         chunks.unsettled.iter().filter(|c| c.state == ChunkState::Recovering).collect();
     for chunk in &recovering {
         let evidence = format!("chunk {} is RECOVERING at version {}", chunk.id, chunk.version);
-        verdict.wait(Reason::new(Code::ChunksRecovering, chunk.path.clone(), evidence, remedy));
+        verdict.wait(Reason::new(
+            Code::ChunksRecovering,
+            chunk.path.clone(),
+            evidence,
+            remedy.clone(),
+        ));
     }
     if recovering.is_empty() {
         // The list above may be incomplete, so consult the counts too.
@@ -170,7 +176,7 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
             chunks.chunk_groups().filter(|(state, ..)| **state == ChunkState::Recovering)
         {
             let evidence = format!("{count} chunk(s) like this one are RECOVERING");
-            verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, remedy));
+            verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, remedy.clone()));
         }
     }
 
@@ -192,7 +198,7 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     for (state, _, example) in chunks.chunk_groups() {
         if matches!(state, ChunkState::Other(_)) {
             let evidence = format!("its state is `{state}`, which Grayfin does not know");
-            verdict.wait(Reason::new(Code::FactUnknown, example, evidence, remedy));
+            verdict.wait(Reason::new(Code::FactUnknown, example, evidence, remedy.clone()));
         }
     }
 
@@ -218,14 +224,13 @@ pub(in crate::gates) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
     let copies_to_others =
         finished_host.map_or(0, |host| copies_elsewhere(input.view, input.cluster, host));
     let mut evidence = format!("DolphinDB still copies chunks, {tasks} to go");
-    let mut remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB \
-                      controller shows the copies"
-        .to_owned();
+    let mut remedy = Remedy::automatic("it ends automatically")
+        .then("getRecoveryTaskStatus() on the leading DolphinDB controller shows the copies");
     if copies_to_others > 0 {
         evidence = format!(
             "{evidence}; {copies_to_others} of them to other hosts, though this one is up again"
         );
-        remedy = format!("it ends automatically; {CANCEL}");
+        remedy = Remedy::automatic("it ends automatically").then(CANCEL);
     }
     Err(Reason::new(Code::RecoveryRunning, input.cluster.to_string(), evidence, remedy))
 }
@@ -250,7 +255,8 @@ fn check_host_versions(
             Code::VersionNotReached,
             alias.to_string(),
             evidence,
-            "Grayfin asks it again automatically; if this stays, see the node's log",
+            Remedy::automatic("Grayfin asks it again automatically")
+                .then("if this stays, see the node's log"),
         )
     };
 

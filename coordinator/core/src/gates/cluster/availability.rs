@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, DdbVersion, HostId, NodeAlias,
+    Code, DdbVersion, HostId, NodeAlias, Remedy,
     cluster::{ClusterNode, DataNodeShortage, LaggingMember, Placement, PlannedStop, ReplicaLoss},
     host::HostFacts,
     ids::NodeRole,
@@ -134,9 +134,11 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
 
         let name = format!("{} group {}", progress.kind, progress.id);
         let mut wait = |evidence: String| {
-            let remedy = "it catches up automatically; if this stays, see the node's log. \
+            let remedy = Remedy::automatic("it catches up automatically").then(
+                "if this stays, see the node's log. \
                           `--override groups-caught-up=REASON` does not wait: then writes to the \
-                          group's tables can stop while a host is down";
+                          group's tables can stop while a host is down",
+            );
             verdict.wait(Reason::new(Code::GroupBehind, name.clone(), evidence, remedy));
         };
         if progress.leader == Observed::Known(None) {

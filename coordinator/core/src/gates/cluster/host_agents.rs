@@ -205,7 +205,7 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
         if let Some(remedy) =
             down.and_then(|node| removed_host_remedy(input.state, input.view, input.cluster, node))
         {
-            why.remedy = format!("{}; {remedy}", why.remedy);
+            why.add_advice(remedy);
         }
         verdict.block_at_start(input, why);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_types::{ClusterId, Code, HostId, Token, reason::Reason, rule::rule_enforced};
+use grayfin_types::{ClusterId, Code, HostId, Remedy, Token, reason::Reason, rule::rule_enforced};
 
 use crate::{
     apply::{locks, operator_actions, turns},
@@ -75,7 +75,8 @@ fn check_left_down_hosts(
             // The repair is a new rollout of that cluster, so it cannot start before this one has
             // ended.
             if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
-                why.remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, why.remedy);
+                why.remedy =
+                    why.remedy.wrap(|it| format!("`grayfin rollout abort {}`; {it}", rollout.id));
             }
             verdict.block_at_start(input, why);
         }
@@ -130,9 +131,9 @@ fn known_lock_reasons(
     if let Some(turn) = turns::find_lent_turn(input.state, token) {
         return turns::taken_reasons(input.view, turn, input.now_ms);
     }
-    let remedy =
-        "it ends automatically when the host is up and checked; `grayfin lock show` says more";
-    lock_open(describe_lock(cluster, token), remedy.to_owned())
+    let remedy = Remedy::automatic("it ends automatically when the host is up and checked")
+        .then("`grayfin lock show` says more");
+    lock_open(describe_lock(cluster, token), remedy)
 }
 
 /// Explains an open lock that the coordinators do not know, as after a restore. Only an operator

@@ -7,7 +7,7 @@
 //! rollout records the digest of each one's list.
 
 use grayfin_types::{
-    ChunkState, Code,
+    ChunkState, Code, Remedy,
     cluster::{BaselineComparison, ChunkFacts, UnsettledChunk},
     ids::NodeRole,
     reason::{Observed, Reason},
@@ -22,10 +22,6 @@ use crate::{
     state::{Rollout, State},
     view::under_replicated,
 };
-
-const REMEDY: &str = "recovery brings them back automatically; if this stays, have the data nodes \
-                      report again (triggerNodeReport), see getRecoveryTaskStatus(), or \
-                      copyReplicas";
 
 /// Every chunk has its replicas on live nodes, or as many as before the rollout.
 pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
@@ -126,9 +122,12 @@ fn is_baseline_unknown(state: &State, rollout: &Rollout) -> bool {
             .map_or(was_data_node_down, |source| is_baseline_unknown(state, source))
 }
 
-fn remedy(input: &GateInput<'_>) -> String {
+fn remedy(input: &GateInput<'_>) -> Remedy {
     if !input.cluster_rollout().is_some_and(|it| is_baseline_unknown(input.state, it)) {
-        return REMEDY.to_owned();
+        return Remedy::automatic("recovery brings them back automatically").then(
+            "if this stays, have the data nodes report again (triggerNodeReport), see \
+             getRecoveryTaskStatus(), or copyReplicas",
+        );
     }
     let commands = input.override_commands(Gate::ReplicasWhole);
     format!(
@@ -136,6 +135,7 @@ fn remedy(input: &GateInput<'_>) -> String {
          the earlier replica counts are unknown. Only if the replication factor was raised after \
          these chunks were created: {commands}"
     )
+    .into()
 }
 
 fn missing_replicas_reason(
@@ -143,13 +143,13 @@ fn missing_replicas_reason(
     id: &str,
     replicas: u32,
     needed: u32,
-    remedy: &str,
+    remedy: &Remedy,
 ) -> Reason {
     Reason::new(
         Code::ReplicasMissing,
         path,
         format!("chunk {id} has {replicas} replica(s); {needed} are needed"),
-        remedy,
+        remedy.clone(),
     )
 }
 
@@ -159,7 +159,7 @@ fn check_against_host_lists<'a>(
     input: &GateInput<'a>,
     rollout: &Rollout,
     chunks: &'a ChunkFacts,
-    remedy: &str,
+    remedy: &Remedy,
     verdict: &mut GateVerdict,
 ) -> Result<u64, Reason> {
     let comparison = baseline_comparison(input, rollout, chunks)?;
@@ -184,7 +184,7 @@ fn check_against_baseline(
     short_chunks: &[&UnsettledChunk],
     baseline: &[UnsettledChunk],
     factor: u32,
-    remedy: &str,
+    remedy: &Remedy,
     verdict: &mut GateVerdict,
 ) -> u64 {
     let is_within_baseline = |chunk: &UnsettledChunk| {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    CanaryState, Code, NodeAlias, RolloutKind,
+    CanaryState, Code, NodeAlias, Remedy, RolloutKind,
     caveats::Exemption,
     ids::NodeRole,
     reason::Reason,
@@ -173,7 +173,7 @@ pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>
     for (node, streak) in newly_refusing(input) {
         if outcomes.iter().all(|it| it.node != Some(node)) {
             let evidence = format!("writes through `{node}` fail: {}", streak.error);
-            let remedy = "it continues automatically within a minute";
+            let remedy = Remedy::automatic("it continues automatically within a minute");
             let why = Reason::new(Code::NodeProbed, node.as_str(), evidence, remedy);
             outcomes.push(Outcome::of_node(node, EvidenceState::Pending(why)));
         }
@@ -186,7 +186,7 @@ pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>
                 Code::NodeProbed,
                 node.as_str(),
                 "it has not accepted a write yet",
-                "it continues automatically within seconds",
+                Remedy::automatic("it continues automatically within seconds"),
             );
             outcomes.push(Outcome::of_node(node, EvidenceState::Suspect(why)));
         }

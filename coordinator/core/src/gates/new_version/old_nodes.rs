@@ -1,7 +1,7 @@
 //! The check that old nodes keep serving beside upgraded ones (S7). Finishing the upgrade may be
 //! the cure, or may spread the cause, so an operator chooses.
 
-use grayfin_types::{Code, NodeAlias, reason::Reason, ways_out::halt_remedy};
+use grayfin_types::{Code, NodeAlias, Remedy, reason::Reason, ways_out::halt_remedy};
 
 use crate::gates::{
     Gate, GateInput, GateResult, GateVerdict,
@@ -67,7 +67,7 @@ pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
         } else {
             "see the log. If the versions do not work side by side, continuing may be the cure"
         };
-        let remedy = format!("{advice}; {}", halt_remedy(input.cluster));
+        let remedy = Remedy::from(advice).then(halt_remedy(input.cluster));
         verdict.block(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
     } else {
         let remedy = "see the log. If this lasts, the rollout halts, and you choose";

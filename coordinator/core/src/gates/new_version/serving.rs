@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, RolloutKind,
+    Code, HostId, NodeAlias, Remedy, RolloutKind,
     caveats::Exemption,
     cluster::ClusterNode,
     ids::NodeRole,
@@ -116,7 +116,8 @@ fn missing_reads(input: &GateInput<'_>) -> Unjudged {
     match input.phase {
         GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => Unjudged::Never(why),
         GatePhase::Grant | GatePhase::After | GatePhase::End if input.kind.is_turn() => {
-            Reason::new(Code::NodeProbed, subject, why.describe(), ENDS_SOON).into()
+            Reason::new(Code::NodeProbed, subject, why.describe(), Remedy::automatic(ENDS_SOON))
+                .into()
         }
         GatePhase::Grant | GatePhase::After | GatePhase::End => {
             probing_reason(input, Gate::Serves, subject, why.describe().to_owned()).into()
@@ -290,7 +291,7 @@ pub(crate) fn baseline_probes(
 
 pub(in crate::gates) fn baseline_reason(node: &NodeAlias) -> Reason {
     let evidence = "it is probed before its restart, for comparison";
-    Reason::new(Code::NodeProbed, node.as_str(), evidence, ENDS_SOON)
+    Reason::new(Code::NodeProbed, node.as_str(), evidence, Remedy::automatic(ENDS_SOON))
 }
 
 /// The baseline of an earlier rollout that made a node slow. It is reused for all nodes, so that

@@ -1,6 +1,6 @@
 //! The check that the site's own command has passed (S7).
 
-use grayfin_types::{Code, reason::Reason, rollout::RolloutState, text::quoted};
+use grayfin_types::{Code, Remedy, reason::Reason, rollout::RolloutState, text::quoted};
 
 use crate::{
     apply::failures::spares_version,
@@ -48,11 +48,9 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
         return Ok(GateVerdict::unjudged(NOT_RUNNING));
     }
 
-    let overridable_reason = |code, evidence: String, remedy: &str| {
-        let remedy = format!(
-            "{remedy}. To continue without it: {}",
-            input.override_commands(Gate::SiteCheck)
-        );
+    let overridable_reason = |code, evidence: String, remedy: Remedy| {
+        let commands = input.override_commands(Gate::SiteCheck);
+        let remedy = remedy.then_sentence(format!("To continue without it: {commands}"));
         Reason::new(code, input.cluster.as_str(), evidence, remedy)
     };
 
@@ -62,7 +60,7 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
             Code::SiteCheckWaits,
             input.cluster.as_str(),
             evidence,
-            WAIT_REMEDY,
+            wait_remedy(),
         ));
     };
 
@@ -70,22 +68,25 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
     match result.verdict {
         CheckVerdict::Pass => verdict.set_note(evidence),
         CheckVerdict::Wait => {
-            verdict.wait(overridable_reason(Code::SiteCheckWaits, evidence, WAIT_REMEDY));
+            verdict.wait(overridable_reason(Code::SiteCheckWaits, evidence, wait_remedy()));
         }
         CheckVerdict::Halt => {
-            let mut failure = overridable_reason(Code::SiteCheckFailed, evidence, "find the cause");
+            let mut failure =
+                overridable_reason(Code::SiteCheckFailed, evidence, "find the cause".into());
             if !spares_version(rollout, &failure) {
                 failure.remedy =
-                    format!("find the cause. {}", override_verdict(input, Gate::SiteCheck));
+                    format!("find the cause. {}", override_verdict(input, Gate::SiteCheck)).into();
             }
             verdict.block(failure);
         }
         CheckVerdict::Broken => {
             let remedy = "repair `[check]` of the leading coordinator, and it continues";
-            verdict.wait(overridable_reason(Code::SiteCheckBroken, evidence, remedy));
+            verdict.wait(overridable_reason(Code::SiteCheckBroken, evidence, remedy.into()));
         }
     }
     Ok(verdict)
 }
 
-const WAIT_REMEDY: &str = "it continues automatically when the check passes";
+fn wait_remedy() -> Remedy {
+    Remedy::automatic("it continues automatically when the check passes")
+}

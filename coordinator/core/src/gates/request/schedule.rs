@@ -1,6 +1,6 @@
 //! The operator's choice of the first host and of the earliest time.
 
-use grayfin_types::{Code, HostId, reason::Reason};
+use grayfin_types::{Code, HostId, Remedy, reason::Reason};
 
 use crate::{
     apply::clocks,
@@ -68,7 +68,9 @@ pub(in crate::gates) fn not_before(input: &GateInput<'_>) -> GateResult {
         return Ok(GateVerdict::default());
     }
     let evidence = format!("no host is stopped before {}", time.text);
-    let remedy = "it continues automatically then; to begin earlier, abort it and start again \
-                  without `--not-before`";
+    let remedy = Remedy::automatic("it continues automatically then").then(
+        "to begin earlier, abort it and start again \
+                  without `--not-before`",
+    );
     Err(Reason::new(Code::WindowClosed, input.cluster.as_str(), evidence, remedy))
 }

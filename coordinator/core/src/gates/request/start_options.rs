@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    CanaryState, Code, HostId, NodeAlias, VolumePurpose,
+    CanaryState, Code, HostId, NodeAlias, Remedy, VolumePurpose,
     host::VolumeFacts,
     ids::NodeRole,
     plan::{CanarySpec, RecoveryPolicy},
@@ -311,8 +311,10 @@ fn canary_down(rollout: &Rollout, evidence: String) -> Reason {
         Code::CanaryDown,
         rollout.canary.phase.host().map_or_else(|| "canary".to_owned(), HostId::to_string),
         evidence,
-        "Grayfin starts it again automatically; if this stays, see `journalctl -u \
+        Remedy::automatic("Grayfin starts it again automatically").then(
+            "if this stays, see `journalctl -u \
              grayfin-agent` on that host",
+        ),
     )
 }
 
@@ -362,7 +364,8 @@ fn canary_not_started_reason(rollout: &Rollout) -> Reason {
         why.remedy = format!(
             "fix what is named there; then `grayfin rollout pause {id}` and `grayfin rollout \
              resume {id}` try it again"
-        );
+        )
+        .into();
     }
     why
 }
@@ -393,7 +396,7 @@ fn writer_problem(input: &GateInput<'_>, rollout: &Rollout, report: &LiveCanary)
             "it continues when a test row is acknowledged; only if this stays: {commands}",
             commands = input.override_commands(Gate::Canary)
         );
-        return Some(Reason { remedy, ..canary_down(rollout, problem.to_owned()) });
+        return Some(Reason { remedy: remedy.into(), ..canary_down(rollout, problem.to_owned()) });
     }
     if report.status.acknowledged == 0 {
         return Some(canary_down(rollout, "no row was acknowledged yet".to_owned()));
@@ -402,7 +405,7 @@ fn writer_problem(input: &GateInput<'_>, rollout: &Rollout, report: &LiveCanary)
         let evidence = "the canary is about to write at its full rate".to_owned();
         // A stalled disk delays the new rate: the host agent first writes it to its ledger.
         let remedy = "if that lasts, see whether the disk with its host agent's state answers";
-        return Some(Reason { remedy: remedy.to_owned(), ..canary_down(rollout, evidence) });
+        return Some(Reason { remedy: remedy.into(), ..canary_down(rollout, evidence) });
     }
     None
 }

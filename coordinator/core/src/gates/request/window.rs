@@ -46,7 +46,7 @@ pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
         // offer the override.
         let commands = input.start_commands(&input.repeat_request().with_override(REPAIR_WINDOW));
         let remedy = format!("{}: {commands}", describe_consent(input.view, input.cluster, failed));
-        verdict.wait(Reason { remedy, ..why });
+        verdict.wait(Reason { remedy: remedy.into(), ..why });
     }
     Ok(verdict)
 }

@@ -101,7 +101,7 @@ fn unreadable_licence(input: &GateInput<'_>, host: &HostId, fact: &str, why: &st
     let commands = input.override_commands(Gate::Licence);
     let remedy =
         format!("read `license()` on its nodes. Only if that is valid for the target: {commands}");
-    Reason { remedy, ..GateInput::unknown_host_fact(host, fact, why) }
+    Reason { remedy: remedy.into(), ..GateInput::unknown_host_fact(host, fact, why) }
 }
 
 fn check_licence_expiry(

@@ -11,7 +11,7 @@ pub(crate) mod same_software;
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    CheckName, ClusterId, Code, DdbVersion, HostId, VolumePurpose,
+    CheckName, ClusterId, Code, DdbVersion, HostId, Remedy, VolumePurpose,
     assessment::{
         compatibility::{ROLLING_LEVEL, WHOLE_CLUSTER, is_major_change, is_same_release},
         risks::{CHOOSE_NEWER, NAME_VARIANT, variant_mismatch},
@@ -629,17 +629,18 @@ fn report_transfer(
     verdict: &mut GateVerdict,
 ) {
     let subject = format!("{host}: {file}");
-    let in_transit = |evidence: String, remedy: &str| {
+    let in_transit = |evidence: String, remedy: Remedy| {
         Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)
     };
     match transfer {
         TransferState::InTransit { bytes } => verdict.wait(in_transit(
             format!("{} of {} MiB are there", bytes / MIB, added.bytes.div_ceil(MIB)),
-            "it comes automatically; `grayfin package list` shows how far it is",
+            Remedy::automatic("it comes automatically")
+                .then("`grayfin package list` shows how far it is"),
         )),
         TransferState::Present => verdict.wait(in_transit(
             "it has just arrived and is read through next".to_owned(),
-            "check again in a moment",
+            "check again in a moment".into(),
         )),
         TransferState::Stuck { why } => verdict.block(Reason::new(
             Code::PackageMissing,
@@ -655,7 +656,7 @@ fn report_transfer(
         )),
         TransferState::NotNeeded => verdict.wait(in_transit(
             "it is not fetched: this host cannot be upgraded to it".to_owned(),
-            "the other checks say why",
+            "the other checks say why".into(),
         )),
         TransferState::Unknown
             if input.view.packages.transfer_state(host, input.cluster, file).is_none() =>
@@ -669,7 +670,8 @@ fn report_transfer(
         }
         TransferState::Unknown => verdict.wait(in_transit(
             "its host agent has just been told of it".to_owned(),
-            "it comes automatically; `grayfin package list` shows how far it is",
+            Remedy::automatic("it comes automatically")
+                .then("`grayfin package list` shows how far it is"),
         )),
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    Code, HostId, ObjectKind,
+    Code, HostId, ObjectKind, Remedy,
     assessment::compatibility::{is_of_release, version_numbers},
     host::{HostFacts, MemoryObject, PackageFacts},
     packages::{Platform, PluginArchiveName, TransferState, is_plugin_dir, parse_name},
@@ -79,8 +79,8 @@ fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
                 | TransferState::NotNeeded
                 | TransferState::OtherPlatform => {}
                 TransferState::InTransit { .. } => {
-                    let remedy =
-                        "it comes automatically; `grayfin package list` shows how far it is";
+                    let remedy = Remedy::automatic("it comes automatically")
+                        .then("`grayfin package list` shows how far it is");
                     verdict.wait(Reason::new(
                         Code::PackageTravels,
                         subject,

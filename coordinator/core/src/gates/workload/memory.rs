@@ -198,7 +198,7 @@ pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [CheckReport])
         }
         if let Some(first) = uncovered.first_mut() {
             let offer = describe_offer(input, &list.digest);
-            first.remedy = format!("{offer}. Otherwise, {remedy}", remedy = first.remedy);
+            first.remedy = format!("{offer}. Otherwise, {remedy}", remedy = first.remedy).into();
         }
     }
 

@@ -4,7 +4,7 @@
 //! reports that.
 
 use grayfin_types::{
-    ClusterId, Code, HostId,
+    ClusterId, Code, HostId, Remedy,
     hooks::{HookSubject, TrafficRequest},
     host::{HostFacts, NodeFacts, ProcessState},
     ids::NodeRole,
@@ -265,9 +265,9 @@ impl<'a> Traffic<'a> {
             if verdict == Some(TrafficHook::Withdraw)
                 || self.state.failed_host(self.cluster, host).is_some()
             {
-                format!("`{}`", repair_command(self.cluster))
+                Remedy::command(repair_command(self.cluster))
             } else {
-                "it is admitted automatically when its nodes answer".to_owned()
+                Remedy::automatic("it is admitted automatically when its nodes answer")
             }
         };
         let note = |evidence: String, remedy| {
@@ -289,7 +289,7 @@ impl<'a> Traffic<'a> {
                 let warning = grayfin_types::text::quoted(traffic.warning.as_ref()?);
                 note(
                     format!("{host} is admitted, but its hook warns: {warning}"),
-                    "check the load balancer".to_owned(),
+                    "check the load balancer".into(),
                 )
             }
             (_, None | Some(TrafficHook::Admit)) if traffic.error.is_some() => {
@@ -339,7 +339,7 @@ fn admit_reason(host: &HostId, traffic: &TrafficFacts) -> Reason {
             Code::AwaitsAdmission,
             host.as_str(),
             "the hook `admit` has not ended yet",
-            "it continues automatically",
+            Remedy::automatic("it continues automatically"),
         ),
     }
 }

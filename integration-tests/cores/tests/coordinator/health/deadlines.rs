@@ -2,10 +2,13 @@
 
 use grayfin_coordinator_core::{
     Cmd, decide,
+    gates::GateInput,
     state::commands::{ControlAction, NotificationAction},
+    status_view::lists::explain_with_status,
 };
+use grayfin_language::Language;
 use grayfin_types::{
-    Code,
+    Code, Remedy,
     plan::PlanRequest,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
@@ -29,8 +32,14 @@ use crate::{
 
 /// Lets the rollout wait for these codes in turn, each for a minute. Returns the minute of its notification.
 fn minute_of_notice(world: &mut World, codes: &[Code]) -> Option<usize> {
-    (1..=90).zip(codes.iter().cycle()).find_map(|(minute, code)| {
-        let reasons = vec![Reason::new(*code, "db2", "so it is", "it ends automatically")];
+    let remedy = Remedy::automatic("it ends automatically");
+    let waits = codes.iter().map(|code| Reason::new(*code, "db2", "so it is", remedy.clone()));
+    wait_until_notified(world, &Vec::from_iter(waits))
+}
+
+fn wait_until_notified(world: &mut World, waits: &[Reason]) -> Option<usize> {
+    (1..=90).zip(waits.iter().cycle()).find_map(|(minute, wait)| {
+        let reasons = vec![wait.clone()];
         world.apply(Cmd::Waiting { rollout: world.id.clone(), reasons });
         world.now_ms += 60_000;
         world.view.tick(&world.state, world.now_ms);
@@ -67,6 +76,26 @@ fn every_code_has_a_deadline_but_a_time_that_is_announced() {
     (world.state, world.view, world.now_ms) = before;
     world.view.fleet.wall_ms = u64::MAX;
     assert_eq!(minute_of_notice(&mut world, &[Code::WindowClosed]), Some(15));
+}
+
+#[test]
+fn an_overdue_wait_keeps_its_advice_and_loses_its_promise() {
+    let mut world = HealthSite::new(Situation::NotBefore).world;
+    let wait = GateInput::unknown_host_fact(&host(2), "its version", "no answer");
+    assert!(wait.remedy.contains("automatically"));
+    wait_until_notified(&mut world, &[wait]).unwrap();
+
+    let explanation =
+        explain_with_status(&world.state, &world.view, &world.id, world.now_ms, 0).unwrap();
+    for remedy in [
+        world.screen().waits[0].remedy.as_str(),
+        explanation.waiting[0].remedy.as_str(),
+        world.state.notifications.pending[0].remedy.as_str(),
+    ] {
+        assert!(remedy.starts_with("if this stays, "), "{remedy}");
+        let chinese = Language::Chinese.translate(remedy);
+        assert!(chinese.contains("一直如此，请") && !chinese.contains("自动"), "{chinese}");
+    }
 }
 
 #[test]
