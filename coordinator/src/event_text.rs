@@ -176,7 +176,7 @@ fn describe_unjudged(findings: &[CheckReport]) -> String {
 /// Counts the checks that pass or are ignored, and names those that are not judged.
 fn summarize_checks(subject: &str, findings: &[CheckReport]) -> String {
     let checks_with = |result| {
-        let matching = findings.iter().filter(|it| it.outcome(findings) == result);
+        let matching = findings.iter().filter(|it| it.outcome() == result);
         Vec::from_iter(matching.map(|it| it.gate.as_str()))
     };
     let passed = checks_with(CheckResult::Pass).len();

@@ -339,6 +339,7 @@ fn refuse_start(mut response: PlanResponse, reason: Reason) -> StartAnswer {
         decision: CheckDecision::Block { reasons: vec![reason] },
         overridden: None,
         note: None,
+        skipped: false,
     });
     start_answer(String::new(), response)
 }

@@ -385,7 +385,7 @@ pub(super) fn plan(response: &PlanResponse) -> v1::PlanRolloutResponse {
 }
 
 fn check(finding: &CheckReport, siblings: &[CheckReport]) -> v1::Check {
-    let result = match finding.outcome(siblings) {
+    let result = match finding.outcome() {
         CheckResult::Pass => v1::CheckResult::Pass,
         CheckResult::NotJudged => v1::CheckResult::NotJudged,
         CheckResult::Overridden => v1::CheckResult::Overridden,

@@ -471,7 +471,7 @@ pub(crate) fn draw_preflight(answer: &PlanResponse, verbose: bool, width: usize)
 
 /// Draws what the checks have to add.
 fn draw_notes(out: &mut Text, findings: &[CheckReport], width: usize) {
-    for finding in findings.iter().filter(|it| it.outcome(findings) != CheckResult::NotJudged) {
+    for finding in findings.iter().filter(|it| it.outcome() != CheckResult::NotJudged) {
         if let Some(note) = &finding.note {
             let label = if finding.decision.is_pass() {
                 format!("`{}` passes, with a note: ", finding.gate)

@@ -66,7 +66,7 @@ impl CheckReport {
     /// Whether replication or stream graphs are not judged. Unlike an unjudged probe, that is news.
     pub fn is_unjudged_pipeline(&self) -> bool {
         matches!(self.gate, CheckName::Replication | CheckName::StreamGraphs)
-            && self.outcome(&[]) == CheckResult::NotJudged
+            && self.outcome() == CheckResult::NotJudged
     }
 }
 
@@ -98,6 +98,7 @@ pub enum EventBody {
         /// For which host; none for the whole cluster.
         host: Option<HostId>,
         /// The finding of each check.
+        #[serde(deserialize_with = "crate::legacy::deserialize_findings")]
         findings: Vec<CheckReport>,
     },
     /// Chunks that already differ from the replication factor (S7).

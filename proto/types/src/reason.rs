@@ -453,4 +453,7 @@ pub struct CheckReport {
     /// What the operator should know although the check passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
+    /// It could not look at all that it is about. The note says why.
+    #[serde(default)]
+    pub skipped: bool,
 }

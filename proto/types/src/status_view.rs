@@ -273,13 +273,10 @@ pub enum CheckResult {
 }
 
 impl CheckReport {
-    /// The result that every surface shows. `siblings` are the findings that were evaluated with
-    /// it.
-    pub fn outcome(&self, siblings: &[Self]) -> CheckResult {
+    /// The result that every surface shows.
+    pub const fn outcome(&self) -> CheckResult {
         match (&self.decision, &self.overridden) {
-            (CheckDecision::Pass, _) if self.why_unjudged(siblings).is_some() => {
-                CheckResult::NotJudged
-            }
+            (CheckDecision::Pass, _) if self.skipped => CheckResult::NotJudged,
             (CheckDecision::Pass, _) => CheckResult::Pass,
             (CheckDecision::Wait { .. } | CheckDecision::Block { .. }, Some(_)) => {
                 CheckResult::Overridden

@@ -77,7 +77,7 @@ impl RolloutDecider<'_> {
         let has_caveat =
             finding.note.is_some() && !matches!(check, Gate::NodesUp | Gate::MemoryLoss);
         let are_nodes_serving = || passes(Gate::NodesUp) && passes(Gate::Serves);
-        let has_ended = finding.outcome(&[]) == CheckResult::Pass
+        let has_ended = finding.outcome() == CheckResult::Pass
             && !has_caveat
             && passes(Gate::FactsFresh)
             && (!is_probe || are_nodes_serving())

@@ -111,6 +111,7 @@ pub fn preflight_finding(
         decision,
         overridden: None,
         note,
+        skipped: result.is_err(),
     }
 }
 

@@ -150,7 +150,7 @@ impl Gate {
     }
 
     /// Evaluates the check, and returns any note that operators should see although it passes.
-    fn evaluate_with_note(self, input: &GateInput<'_>) -> (CheckDecision, Option<String>) {
+    fn evaluate_with_note(self, input: &GateInput<'_>) -> (CheckDecision, Option<Note>) {
         if test_breaks_rule(self.name()) {
             return (CheckDecision::Pass, None);
         }
@@ -238,7 +238,7 @@ fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec
 
 fn build_finding(
     gate: Gate,
-    (decision, note): (CheckDecision, Option<String>),
+    (decision, note): (CheckDecision, Option<Note>),
     input: &GateInput<'_>,
 ) -> CheckReport {
     // Once a rollout has begun, the check itself knows which nodes or failures the override covers.
@@ -257,7 +257,8 @@ fn build_finding(
         rule: gate.rule().to_owned(),
         overridden: applied_override.map(|o| format!("{} (`{}`)", quoted(&o.reason), o.by)),
         decision,
-        note,
+        skipped: note.as_ref().is_some_and(|it| it.is_skip),
+        note: note.map(|it| it.text),
     }
 }
 
@@ -348,20 +349,45 @@ pub(crate) struct GateVerdict {
     omitted: usize,
     /// No reason is left out, however many there are.
     lists_all: bool,
-    /// A note for operators that does not fail the check.
-    note: Option<String>,
+    note: Option<Note>,
+}
+
+/// What operators should know about a check. It does not fail the check.
+#[derive(Debug)]
+pub(crate) struct Note {
+    pub(crate) text: String,
+    /// It says what the check could not look at.
+    is_skip: bool,
+}
+
+impl Note {
+    const fn remark(text: String) -> Self {
+        Self { text, is_skip: false }
+    }
+
+    const fn skip(text: String) -> Self {
+        Self { text, is_skip: true }
+    }
+
+    fn not_judged(why: &str) -> Self {
+        Self::skip(serving::not_judged(why))
+    }
+
+    fn join(self, next: Self) -> Self {
+        Self { text: [self.text, next.text].join("; "), is_skip: self.is_skip || next.is_skip }
+    }
 }
 
 impl GateVerdict {
     /// The verdict of a check that has nothing to judge by. It holds nothing back.
     fn unjudged(why: &str) -> Self {
-        Self { note: Some(serving::not_judged(why)), ..Self::default() }
+        Self { note: Some(Note::not_judged(why)), ..Self::default() }
     }
 
     /// The verdict of a check that cannot pass before a failed host is up again.
     fn excused() -> Self {
         Self {
-            note: Some("not judged until the failed host is repaired".to_owned()),
+            note: Some(Note::skip("not judged until the failed host is repaired".to_owned())),
             ..Self::default()
         }
     }
@@ -389,7 +415,7 @@ impl GateVerdict {
 
     /// Sets a note for operators that does not fail the check.
     pub(crate) fn set_note(&mut self, text: String) {
-        self.note = Some(text);
+        self.note = Some(Note::remark(text));
     }
 
     /// Counts further similar reasons without listing them.

@@ -390,6 +390,7 @@ fn blocking_finding(gate: &str, reason: Reason) -> CheckReport {
         decision: CheckDecision::Block { reasons: vec![reason] },
         overridden: None,
         note: None,
+        skipped: false,
     }
 }
 
@@ -402,6 +403,7 @@ fn coverage_finding(plan: &Plan) -> Option<CheckReport> {
         decision: CheckDecision::Pass,
         overridden: None,
         note: Some(notes.join("; ")),
+        skipped: false,
     })
 }
 

@@ -62,7 +62,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(plan.into_iter().flat_map(overrides::coverage_notes));
 
     let edits = plan.and_then(|it| it.edits.as_ref()).filter(|it| !it.hosts.is_empty());
-    notes.extend(edits.and_then(|it| edited_files::note(input, it)));
+    notes.extend(edits.and_then(|it| edited_files::note(input, it)).map(|it| it.text));
     notes.extend(setting_notes(input));
     if let Some(plan) = plan.filter(|it| it.kind().controls_nodes()) {
         notes.extend(licence::expiry_note(input));
@@ -72,8 +72,9 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
         notes.extend(scheduled_jobs::plan_notes(input, plan));
         notes.extend(feeds::plan_note(input));
         notes.extend(subscriptions::unjudged_note(input, input.hosts));
-        notes.extend(pipelines::plan_notes(input, pipelines::Kind::Replication));
-        notes.extend(pipelines::plan_notes(input, pipelines::Kind::Graphs));
+        for kind in [pipelines::Kind::Replication, pipelines::Kind::Graphs] {
+            notes.extend(pipelines::plan_notes(input, kind).into_iter().map(|it| it.text));
+        }
     }
 
     notes.push(CLIENTS.to_owned());

@@ -13,7 +13,14 @@ use crate::gates::GateInput;
 /// Builds a finding that passes, with a note.
 pub fn note_finding(gate: CheckName, note: String) -> CheckReport {
     let rule = "S9".to_owned();
-    CheckReport { gate, rule, decision: CheckDecision::Pass, overridden: None, note: Some(note) }
+    CheckReport {
+        gate,
+        rule,
+        decision: CheckDecision::Pass,
+        overridden: None,
+        note: Some(note),
+        skipped: false,
+    }
 }
 
 pub(super) fn findings(input: &GateInput<'_>) -> Vec<CheckReport> {

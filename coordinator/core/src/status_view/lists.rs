@@ -610,7 +610,7 @@ pub fn describe_checks(findings: &[CheckReport]) -> Vec<Check> {
             let has_same_reasons = |other: &&CheckReport| {
                 !other.decision.is_pass() && other.decision.reasons() == finding.decision.reasons()
             };
-            describe_check(finding, findings, earlier.iter().find(has_same_reasons))
+            describe_check(finding, earlier.iter().find(has_same_reasons))
         })
         .collect();
     checks.sort_by_key(|check| check.result);
@@ -618,19 +618,14 @@ pub fn describe_checks(findings: &[CheckReport]) -> Vec<Check> {
 }
 
 /// Builds one line; `same` is an earlier check with the same reasons.
-fn describe_check(
-    finding: &CheckReport,
-    siblings: &[CheckReport],
-    same: Option<&CheckReport>,
-) -> Check {
+fn describe_check(finding: &CheckReport, same: Option<&CheckReport>) -> Check {
     let reasons = finding.decision.reasons();
-    let result = finding.outcome(siblings);
-    let note = finding.note.as_deref().or_else(|| finding.why_unjudged(siblings));
+    let result = finding.outcome();
 
     let detail = if reasons.is_empty() {
         let pass_text =
             Gate::from_check(&finding.gate).map_or("nothing speaks against it", Gate::pass_text);
-        note.unwrap_or(pass_text).to_owned()
+        finding.note.as_deref().unwrap_or(pass_text).to_owned()
     } else if let Some(why) = &finding.overridden {
         let describe =
             if finding.gate == Gate::HostChecks { list_reasons } else { summarize_reasons };

@@ -23,7 +23,14 @@ fn finding(stop: bool, code: Code) -> CheckReport {
     let reasons = vec![Reason::new(code, "db1", "seen", "do")];
     let decision =
         if stop { CheckDecision::Block { reasons } } else { CheckDecision::Wait { reasons } };
-    CheckReport { gate: "g".into(), rule: "S4".to_owned(), decision, overridden: None, note: None }
+    CheckReport {
+        gate: "g".into(),
+        rule: "S4".to_owned(),
+        decision,
+        overridden: None,
+        note: None,
+        skipped: false,
+    }
 }
 
 #[test]

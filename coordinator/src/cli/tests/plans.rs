@@ -120,7 +120,14 @@ pub(crate) fn sample_plan() -> Plan {
 }
 
 fn finding(gate: &str, decision: CheckDecision) -> CheckReport {
-    CheckReport { gate: gate.into(), rule: "S4".to_owned(), decision, overridden: None, note: None }
+    CheckReport {
+        gate: gate.into(),
+        rule: "S4".to_owned(),
+        decision,
+        overridden: None,
+        note: None,
+        skipped: false,
+    }
 }
 
 /// What a coordinator answers that says how long it takes.

@@ -431,6 +431,7 @@ fn a_check_names_what_keeps_a_rollout_from_starting() {
         decision: CheckDecision::Wait { reasons: vec![reason(code)] },
         overridden: None,
         note: None,
+        skipped: false,
     };
     // A rollout may start while chunks recover.
     let findings = vec![

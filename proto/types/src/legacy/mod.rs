@@ -98,24 +98,39 @@ impl Reason {
     }
 }
 
-impl CheckReport {
-    /// Why this check was not judged, or `None` if it was. The answer is read from the note,
-    /// because a new field would make older clients compute a wrong hash for the event.
-    ///
-    /// Needed up to format 16.
-    pub fn why_unjudged<'a>(&'a self, siblings: &'a [Self]) -> Option<&'a str> {
-        let Some(note) = &self.note else {
-            // Up to format 15 these two had no note of their own.
-            let needs_canary = matches!(self.gate, CheckName::Canary | CheckName::OldNodesServe);
-            let mut notes = siblings.iter().filter_map(|it| it.note.as_deref());
-            return notes.find(|it| needs_canary && *it == "not judged: the canary is off");
-        };
-
-        let begins_with_nodes =
-            matches!(self.gate, CheckName::Latency | CheckName::Subscriptions | CheckName::JobsDue);
-        let is_unjudged = note.starts_with("not judged")
-            || (begins_with_nodes && note.contains("not judged"))
-            || (self.gate == CheckName::SiteCheck && note.starts_with("not tried"));
-        is_unjudged.then_some(note)
+/// Reads the findings of an event. Earlier ones say only in a note that a check was skipped.
+///
+/// Needed up to format 18.
+pub(crate) fn deserialize_findings<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<CheckReport>, D::Error> {
+    #[derive(Deserialize)]
+    struct Stored {
+        skipped: Option<bool>,
+        #[serde(flatten)]
+        report: CheckReport,
     }
+    const CANARY_OFF: &str = "not judged: the canary is off";
+
+    let stored = Vec::<Stored>::deserialize(deserializer)?;
+    let is_canary_off = stored.iter().any(|it| it.report.note.as_deref() == Some(CANARY_OFF));
+    let complete = |Stored { skipped, mut report }| {
+        // Up to format 15 these two had no note of their own.
+        let needs_canary = matches!(report.gate, CheckName::Canary | CheckName::OldNodesServe);
+        if skipped.is_none() && needs_canary && is_canary_off {
+            report.note.get_or_insert_with(|| CANARY_OFF.to_owned());
+        }
+        report.skipped = skipped.unwrap_or_else(|| says_skipped(&report));
+        report
+    };
+    Ok(stored.into_iter().map(complete).collect())
+}
+
+fn says_skipped(report: &CheckReport) -> bool {
+    let note = report.note.as_deref().unwrap_or_default();
+    let begins_with_nodes =
+        matches!(report.gate, CheckName::Latency | CheckName::Subscriptions | CheckName::JobsDue);
+    note.starts_with("not judged")
+        || (begins_with_nodes && note.contains("not judged"))
+        || (report.gate == CheckName::SiteCheck && note.starts_with("not tried"))
 }

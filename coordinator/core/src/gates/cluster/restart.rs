@@ -11,6 +11,7 @@ use grayfin_types::{
 
 use crate::{
     apply::{absent_agents::agent_remedy, failures::finish_upgrade_remedy},
+    gates::Note,
     gates::{GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target},
     state::State,
     view::View,
@@ -144,11 +145,11 @@ fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
     if !uncompared.is_empty() {
         let hosts = uncompared.join(", ");
         let has_all_facts = input.hosts.iter().all(|it| input.host_facts(it).is_ok());
-        verdict.set_note(if has_all_facts {
+        verdict.note = Some(Note::skip(if has_all_facts {
             format!("not compared on `{hosts}`: the host agent cannot read the settings")
         } else {
             format!("not compared on `{hosts}`: not every host agent reports now")
-        });
+        }));
     }
     verdict
 }

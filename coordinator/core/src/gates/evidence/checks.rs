@@ -1,14 +1,17 @@
 //! The checks whose verdict follows from the evidence.
 
-use crate::gates::{
-    Gate, GateInput, GatePhase, GateResult, GateVerdict,
-    evidence::{subscriptions::unjudged_note, verdict},
-    new_version::serving::failing_before_note,
+use crate::{
+    gates::Note,
+    gates::{
+        Gate, GateInput, GatePhase, GateResult, GateVerdict,
+        evidence::{subscriptions::unjudged_note, verdict},
+        new_version::serving::failing_before_note,
+    },
 };
 
 pub(in crate::gates) fn serves(input: &GateInput<'_>) -> GateResult {
     let mut verdict = verdict(input, Gate::Serves);
-    verdict.note = verdict.note.or_else(|| failing_before_note(input));
+    verdict.note = verdict.note.or_else(|| failing_before_note(input).map(Note::remark));
     Ok(verdict)
 }
 
@@ -24,7 +27,7 @@ pub(in crate::gates) fn subscriptions(input: &GateInput<'_>) -> GateResult {
 
     let mut verdict = verdict(input, Gate::Subscriptions);
     let hosts = rollout.upgraded_hosts().map(|run| &run.host);
-    verdict.note = verdict.note.or_else(|| unjudged_note(input, hosts));
+    verdict.note = verdict.note.or_else(|| unjudged_note(input, hosts).map(Note::skip));
     Ok(verdict)
 }
 

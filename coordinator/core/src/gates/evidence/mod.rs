@@ -20,8 +20,8 @@ use grayfin_types::{
 
 use crate::{
     gates::{
-        Gate, GateInput, GatePhase, GateVerdict,
-        new_version::serving::{Unjudged, not_judged, probed_nodes},
+        Gate, GateInput, GatePhase, GateVerdict, Note,
+        new_version::serving::{Unjudged, probed_nodes},
     },
     state::workload::LossKind,
 };
@@ -204,7 +204,7 @@ pub(super) fn verdict(input: &GateInput<'_>, check: Gate) -> GateVerdict {
             EvidenceState::NotChecked(why)
                 if is_overall || why == Exemption::FailedBefore || check == Gate::Feeds =>
             {
-                verdict.set_note(not_judged(why.describe()));
+                verdict.note = Some(Note::not_judged(why.describe()));
             }
             EvidenceState::NotChecked(_) | EvidenceState::GivenUp | EvidenceState::Works => {}
         }

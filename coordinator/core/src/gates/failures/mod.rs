@@ -18,6 +18,7 @@ use crate::{
         failures::{has_soaked, owes_soak, unfinished_soak},
         rollback::rollbacks_from,
     },
+    gates::Note,
     gates::{
         Gate, GateInput, GateResult, GateVerdict,
         evidence::{self, subscriptions},
@@ -40,7 +41,7 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
         && input.state.newest_blocking_failure(input.cluster, input.target).is_none()
     {
         let notes = other_cluster_notes(input).into_iter().take(1).chain(rollback_note(input));
-        verdict.note = notes.reduce(|first, second| [first, second].join("; "));
+        verdict.note = notes.reduce(|first, second| [first, second].join("; ")).map(Note::remark);
     }
 
     let blocking = input.state.blocking_failures(input.cluster, input.target);

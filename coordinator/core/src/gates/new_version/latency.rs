@@ -14,11 +14,14 @@ use grayfin_types::{
     text::format_latency,
 };
 
-use crate::gates::{
-    Gate, GateInput, GateResult, GateVerdict,
-    new_version::serving::{BASELINE_PROBES, not_judged, probing_reason},
-    remedies::override_verdict,
-    snapshot,
+use crate::{
+    gates::Note,
+    gates::{
+        Gate, GateInput, GateResult, GateVerdict,
+        new_version::serving::{BASELINE_PROBES, not_judged, probing_reason},
+        remedies::override_verdict,
+        snapshot,
+    },
 };
 
 /// Writes that began in a recovery are among a node's latest for this long after it.
@@ -213,7 +216,9 @@ pub(in crate::gates) fn latency(input: &GateInput<'_>) -> GateResult {
     for (alias, speed) in current_speeds(input, &probes) {
         match speed {
             Speed::Fine => {}
-            Speed::NotJudged(why) => verdict.set_note(format!("{alias}: {}", not_judged(why))),
+            Speed::NotJudged(why) => {
+                verdict.note = Some(Note::skip(format!("{alias}: {}", not_judged(why))));
+            }
             // A failing node yields no more samples to wait for. Another check reports it.
             Speed::Suspect if probes.fails_clients(alias) => {}
             Speed::Suspect => {

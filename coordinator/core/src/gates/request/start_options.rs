@@ -18,6 +18,7 @@ use crate::{
         windows::{hold_reason, partner_busy_reason},
     },
     forecast::downtime_ms,
+    gates::Note,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
     view::LiveCanary,
@@ -37,7 +38,7 @@ pub(in crate::gates) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     if input.rollout.is_none() {
         match missing_journal(input) {
             Some(reason) => verdict.block(reason),
-            None => verdict.note = earlier_rows_note(input),
+            None => verdict.note = earlier_rows_note(input).map(Note::remark),
         }
     }
     Ok(verdict)

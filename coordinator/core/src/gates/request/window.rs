@@ -9,6 +9,7 @@ use grayfin_types::{
 use crate::{
     apply::windows::closed_reason,
     forecast::Forecast,
+    gates::Note,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
     view::View,
 };
@@ -39,7 +40,8 @@ pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
         verdict.waits.extend(applies.then_some(why));
     } else if input.is_overridden(CheckName::RepairWindow) {
         let has_healthy_hosts = input.hosts.iter().any(|host| !failed.contains(&host));
-        verdict.note = is_start.then(|| describe_consent(input.view, input.cluster, failed));
+        verdict.note =
+            is_start.then(|| Note::remark(describe_consent(input.view, input.cluster, failed)));
         verdict.waits.extend((applies && has_healthy_hosts).then_some(why));
     } else {
         // A repair gets this wait before the start too, or neither the plan nor the ways out would

@@ -15,8 +15,7 @@ use grayfin_types::{
 use crate::{
     apply::caveats::edits_lost_since,
     gates::{
-        GateInput, GateResult, check_each_host, is_target,
-        new_version::serving::not_judged,
+        GateInput, GateResult, Note, check_each_host, is_target,
         software::{added_packages, transfer_state},
     },
 };
@@ -39,10 +38,8 @@ pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
 
     let hosts = if input.kind.is_rollback() { input.hosts } else { &[] };
     let lost = edits_lost_since(input.state, input.cluster, input.target, hosts, Some(&plan));
-    let notes = Vec::from_iter(
-        note(input, &plan).into_iter().chain(lost.iter().map(ReplacedEdits::describe)),
-    );
-    verdict.note = (!notes.is_empty()).then(|| notes.join("; "));
+    let lost = lost.iter().map(ReplacedEdits::describe).map(Note::remark);
+    verdict.note = note(input, &plan).into_iter().chain(lost).reduce(Note::join);
     Ok(verdict)
 }
 
@@ -201,10 +198,10 @@ fn describe_backups(input: &GateInput<'_>) -> String {
 }
 
 /// Says what becomes of each edit, and what was not checked.
-pub(crate) fn note(input: &GateInput<'_>, plan: &EditPlan) -> Option<String> {
+pub(crate) fn note(input: &GateInput<'_>, plan: &EditPlan) -> Option<Note> {
     let mut notes = describe_unchecked(input, plan);
     if plan.hosts.is_empty() && !notes.is_empty() {
-        return Some(not_judged(&notes.join("; ")));
+        return Some(Note::not_judged(&notes.join("; ")));
     }
 
     if let Some(files) = plan.describe(|kind| kind.is_kept(plan.choice)) {
@@ -228,7 +225,7 @@ pub(crate) fn note(input: &GateInput<'_>, plan: &EditPlan) -> Option<String> {
             "these calendars have all dates of the package's and later ones, and are kept: {files}"
         ));
     }
-    (!notes.is_empty()).then(|| notes.join("; "))
+    notes.into_iter().map(Note::remark).reduce(Note::join)
 }
 
 fn describe_unchecked(input: &GateInput<'_>, plan: &EditPlan) -> Vec<String> {

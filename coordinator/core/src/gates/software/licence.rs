@@ -11,6 +11,7 @@ use grayfin_types::{
 
 use crate::{
     apply::windows::{WindowFit, first_fit},
+    gates::Note,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
 };
 
@@ -46,7 +47,7 @@ pub(in crate::gates) fn licence(input: &GateInput<'_>) -> GateResult {
         Ok(())
     });
 
-    verdict.note = expiry_note(input);
+    verdict.note = expiry_note(input).map(Note::remark);
     Ok(verdict)
 }
 

@@ -6,6 +6,7 @@ use grayfin_types::{
 };
 
 use crate::{
+    gates::Note,
     gates::{Gate, GateInput, GateResult, check_each_host, host_version},
     state::{FleetRollout, State, UpgradeRecord},
 };
@@ -61,7 +62,7 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
         verdict.block(unconfirmed_reason(input, &record, &newer_hosts));
     }
 
-    verdict.note = newer_hosts_note(input, &record);
+    verdict.note = newer_hosts_note(input, &record).map(Note::remark);
     Ok(verdict)
 }
 

@@ -20,8 +20,7 @@ use grayfin_types::{
 };
 
 use crate::gates::{
-    Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host, evidence,
-    new_version::serving::not_judged,
+    Gate, GateInput, GatePhase, GateResult, GateVerdict, Note, check_each_host, evidence,
     remedies::accept_loss_remedy,
     workload::{
         object_lists::{self, Field, objects},
@@ -288,24 +287,27 @@ fn describe_offer(input: &GateInput<'_>, digest: &str) -> String {
 }
 
 /// What a passed check must not hide: losses, and objects whose return is only assumed.
-fn check_note(input: &GateInput<'_>, consent: Option<&ObjectList>) -> Option<String> {
+fn check_note(input: &GateInput<'_>, consent: Option<&ObjectList>) -> Option<Note> {
     let is_unread = |host| {
         input
             .host_facts(host)
             .is_ok_and(|it| it.memory.known().is_none() && it.known_memory().is_empty())
     };
     if !input.hosts.is_empty() && input.hosts.iter().all(is_unread) {
-        return Some(not_judged("what is in memory cannot be read"));
+        return Some(Note::not_judged("what is in memory cannot be read"));
     }
 
     if input.phase == GatePhase::After {
         let runs = input.hosts.iter().filter_map(|host| input.rollout?.host(host));
         let missing = Vec::from_iter(runs.flat_map(|run| &run.missing_objects));
         return (!missing.is_empty()).then(|| {
-            format!("stayed missing from memory: {names}", names = describe_objects(missing))
+            Note::remark(format!(
+                "stayed missing from memory: {names}",
+                names = describe_objects(missing)
+            ))
         });
     }
-    expected_objects_note(input, consent)
+    expected_objects_note(input, consent).map(Note::remark)
 }
 
 /// Before a restart: the objects whose loss is accepted, and those whose return is only assumed.

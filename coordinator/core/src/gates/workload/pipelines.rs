@@ -15,8 +15,7 @@ use grayfin_types::{
 use crate::{
     apply::failures::unfinished_soak,
     gates::{
-        Gate, GateInput, GatePhase, GateResult, GateVerdict, new_version::serving::not_judged,
-        remedies::accept_loss_remedy,
+        Gate, GateInput, GatePhase, GateResult, GateVerdict, Note, remedies::accept_loss_remedy,
     },
 };
 
@@ -185,12 +184,12 @@ fn unconfirmed_reason(input: &GateInput<'_>, id: &PipelineId) -> Reason {
 }
 
 /// What a plan says: what is not judged, and what will hold the rollout back.
-pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<String> {
+pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<Note> {
     if let Some(why) = kind.facts(input).and_then(Observed::why_unknown) {
-        return vec![match kind {
+        return vec![Note::skip(match kind {
             Kind::Replication => format!("replication is not judged: {why}"),
             Kind::Graphs => format!("stream graphs are not judged: {why}"),
-        }];
+        })];
     }
 
     let is_broken =
@@ -198,11 +197,14 @@ pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<String> {
     let pipelines = || kind.known(input).iter();
     let unread_orca = unread_orca_note(input).filter(|_| kind == Kind::Graphs);
     let unread_state = pipelines().filter(|it| it.is_volatility_unknown).map(unread_state_note);
-    let unjudged = unread_orca.into_iter().chain(unread_state).map(|text| not_judged(&text));
+    let unjudged = unread_orca.into_iter().chain(unread_state).map(|text| Note::not_judged(&text));
     let broken = pipelines().filter(is_broken).map(|pipeline| broken_note(input, pipeline));
     let unconfirmed =
         pipelines().filter(|it| it.health == PipelineHealth::Unconfirmed).map(backlog_note);
-    unjudged.chain(broken).chain(unconfirmed).take(crate::gates::REASONS_MAX).collect()
+    unjudged
+        .chain(broken.chain(unconfirmed).map(Note::remark))
+        .take(crate::gates::REASONS_MAX)
+        .collect()
 }
 
 /// Says whether a pipeline that is broken before the rollout holds hosts back.
@@ -237,7 +239,7 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
     let pipelines = match kind.read(input) {
         Ok(pipelines) => pipelines,
         Err(why) => {
-            verdict.set_note(not_judged(why));
+            verdict.note = Some(Note::not_judged(why));
             return verdict;
         }
     };
@@ -247,7 +249,7 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
         return verdict;
     }
     if input.hosts.iter().any(|host| input.is_repair(host)) {
-        verdict.set_note(not_judged("a repair does not wait for it"));
+        verdict.note = Some(Note::not_judged("a repair does not wait for it"));
         return verdict;
     }
 
@@ -299,7 +301,7 @@ pub(in crate::gates) fn stream_graphs(input: &GateInput<'_>) -> GateResult {
              state: {names}"
         )
     });
-    Ok(GateVerdict { note, ..GateVerdict::default() })
+    Ok(GateVerdict { note: note.map(Note::remark), ..GateVerdict::default() })
 }
 
 /// The nodes on which an upgrade must keep Orca on, each with its setting if that is known. A

@@ -14,6 +14,7 @@ use crate::{
         windows::{WindowFit, next_opening, with_margin},
     },
     forecast::{Forecast, downtime_ms},
+    gates::Note,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
 };
 
@@ -94,8 +95,10 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
         return Ok(GateVerdict::excused());
     }
 
-    let mut verdict =
-        GateVerdict { note: unjudged_note(input, input.hosts), ..GateVerdict::default() };
+    let mut verdict = GateVerdict {
+        note: unjudged_note(input, input.hosts).map(Note::skip),
+        ..GateVerdict::default()
+    };
     let workload = input.workload(host).filter(|it| !it.jobs.is_empty());
     let (Some(workload), Some(host_plan)) = (workload, rollout.plan.host(host)) else {
         return Ok(verdict);

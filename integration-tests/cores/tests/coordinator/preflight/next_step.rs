@@ -139,10 +139,10 @@ fn without_a_canary_no_probe_counts_as_passed_and_none_blocks() {
         for body in world.bodies() {
             let EventBody::Gates { findings, .. } = body else { continue };
             for mut finding in findings.iter().filter(|it| it.gate.as_str() == check).cloned() {
-                outcomes.push(finding.outcome(&[]));
+                outcomes.push(finding.outcome());
                 // As format 15 has stored it.
                 finding.note.take_if(|_| ["canary", "old-nodes-serve"].contains(&check));
-                outcomes.push(finding.outcome(findings));
+                outcomes.push(finding.outcome());
             }
         }
         outcomes.dedup();

@@ -103,6 +103,7 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
         decision: CheckDecision::Block { reasons: vec![why] },
         overridden: None,
         note: None,
+        skipped: false,
     }];
     let answer =
         PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
