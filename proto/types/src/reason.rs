@@ -332,11 +332,19 @@ pub struct Reason {
     /// What clears it, with the exact command where there is one.
     #[serde(flatten)]
     pub remedy: Remedy,
+    /// How many more like it its check has left out. The evidence says so too.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub omitted: usize,
     /// The placeholder values of evidence and remedy, by name. A coordinator adds them when it
     /// sends the reason out. They are not stored: the effect of a command on the state must
     /// not depend on a build's catalogue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub facts: Option<BTreeMap<String, String>>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 /// A document with reasons in it.
@@ -376,7 +384,7 @@ impl Reason {
         let subject = subject.into();
         let evidence = evidence.into();
         let remedy = remedy.into();
-        Self { code, subject, evidence, remedy, facts: None }
+        Self { code, subject, evidence, remedy, omitted: 0, facts: None }
     }
 
     /// For a wait that has lasted too long: the remedy keeps its advice, and no longer says that

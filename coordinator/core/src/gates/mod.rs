@@ -449,6 +449,7 @@ impl GateVerdict {
             reasons.truncate(REASONS_MAX);
             if let Some(last) = reasons.last_mut() {
                 last.evidence.push_str(&format!("; and {omitted} more like this"));
+                last.omitted = omitted;
             }
         }
         if is_blocked { CheckDecision::Block { reasons } } else { CheckDecision::Wait { reasons } }

@@ -700,7 +700,7 @@ fn summarize_reasons(reasons: &[Reason]) -> String {
     let losses = String::from_iter(losses.iter().flat_map(|it| ["; ", &it.evidence]));
     let suffix = match others
         .iter()
-        .map(|reason| reason.split_omitted().1.saturating_add(1))
+        .map(|reason| reason.omitted.saturating_add(1))
         .fold(0, usize::saturating_add)
     {
         0 => String::new(),

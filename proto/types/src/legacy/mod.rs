@@ -9,7 +9,7 @@ use crate::{
     host::{LIVE_CONFIG, PendingSetting},
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
     proofs::EvidenceKind,
-    reason::{CheckReport, Observed, Reason},
+    reason::{CheckReport, Observed},
     temporary_settings::TemporarySetting,
 };
 
@@ -82,19 +82,6 @@ impl PendingSetting {
     /// Needed up to format 15.
     pub(crate) fn is_in_live_config(&self) -> bool {
         self.source_file == LIVE_CONFIG
-    }
-}
-
-impl Reason {
-    /// Splits the evidence from the number of reasons that its check has left out.
-    ///
-    /// Needed up to format 16.
-    pub fn split_omitted(&self) -> (&str, usize) {
-        let parts =
-            self.evidence.strip_suffix(" more like this").and_then(|it| it.rsplit_once("; and "));
-        parts
-            .and_then(|(evidence, count)| Some((evidence, count.parse().ok()?)))
-            .unwrap_or((&self.evidence, 0))
     }
 }
 
