@@ -9,6 +9,7 @@ use grayfin_types::{
     plan::PlanResponse,
     reason::{CheckReport, Responsible},
     rollout::{RolloutState, RolloutStatus},
+    status_view::ActionKind,
     status_view::{
         Check, CheckResult, ComparisonRow, HostGroup, HostSummary, Preflight, PreflightOutcome,
         RolloutHealth, StatusView, Wait,
@@ -24,7 +25,6 @@ use crate::cli::{
     ways_out,
 };
 use crate::event_text::rollout_title;
-use crate::legacy::text::is_watch;
 
 pub(super) const STALE: &str = "This may be old: the leading coordinator does not answer.";
 
@@ -439,7 +439,9 @@ pub(super) fn draw_failed_notifications(out: &mut Text, view: &StatusView, width
 /// Draws the available actions. The live view omits the `watch` command.
 fn draw_actions(out: &mut Text, view: &StatusView, layout: StatusLayout) {
     let mut rows = vec![TableRow::new(Tone::Title, ["YOU CAN", ""])];
-    for action in view.actions.iter().filter(|action| layout.full || !is_watch(action)) {
+    for action in
+        view.actions.iter().filter(|action| layout.full || action.kind != ActionKind::Watch)
+    {
         rows.push(TableRow::new(Tone::Plain, [&format!("  {}", action.command), &action.effect]));
     }
     if let Some(wait) = view.waits.iter().find(|wait| wait.responsible != Responsible::Automatic) {

@@ -1,7 +1,7 @@
 //! Facts that are stored or sent only inside a text. Rewording it takes a new format, with a field
 //! for the fact.
 
-use grayfin_types::{status_view::OperatorAction, text::quoted};
+use grayfin_types::text::quoted;
 
 /// An operator's reason is stored with the name after it: ``REASON (`NAME`)``. Any other is
 /// Grayfin's own.
@@ -17,14 +17,4 @@ pub(crate) fn quote_skip_reason(stored: &str) -> String {
 /// Needed up to format 15.
 pub(crate) fn is_command_notifier(name: &str) -> bool {
     name.starts_with("command ")
-}
-
-/// Needed up to format 15.
-pub(crate) fn is_vouch(action: &OperatorAction) -> bool {
-    action.command.contains("--override")
-}
-
-/// Needed up to format 15.
-pub(crate) fn is_watch(action: &OperatorAction) -> bool {
-    action.command.starts_with("grayfin rollout watch ")
 }

@@ -77,10 +77,32 @@ pub struct Wait {
 /// An action that the operator can take now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperatorAction {
+    pub kind: ActionKind,
     /// The whole command.
     pub command: String,
     /// What it does, here and now.
     pub effect: String,
+}
+
+/// What an [`OperatorAction`] does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ActionKind {
+    Watch,
+    Pause,
+    Resume,
+    Retry,
+    Skip,
+    RollbackHost,
+    Abort,
+    LeaveDown,
+    Vouch,
+    AcknowledgeLoss,
+    BreakLock,
+    EndTurn,
+    Repair,
+    /// Begins another rollout.
+    Start,
 }
 
 /// A host's coarse status, for colours and totals.

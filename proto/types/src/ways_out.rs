@@ -274,6 +274,9 @@ pub struct WaysOut {
     pub rollout: Option<RolloutId>,
     /// The command that ends it. Every way but a retry has it.
     pub abort: Option<String>,
+    /// That command has `--leave-down`.
+    #[serde(default)]
+    pub leaves_down: bool,
     /// The hosts that have failed, or that the abort will record. Without any, the ways finish a
     /// rollout.
     pub failed_hosts: Vec<HostId>,

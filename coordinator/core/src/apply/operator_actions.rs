@@ -12,6 +12,7 @@ use grayfin_types::{
     plan::PlanRequest,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
+    status_view::ActionKind,
     step::Step,
     ways_out::repair_command,
 };
@@ -97,6 +98,19 @@ impl RolloutAction {
             Self::Skip => "skip",
             Self::RollbackHost => "rollback-host",
             Self::Abort | Self::LeaveDown => "abort",
+        }
+    }
+
+    pub const fn kind(self) -> ActionKind {
+        match self {
+            Self::Watch => ActionKind::Watch,
+            Self::Pause => ActionKind::Pause,
+            Self::Resume => ActionKind::Resume,
+            Self::Retry => ActionKind::Retry,
+            Self::Skip => ActionKind::Skip,
+            Self::RollbackHost => ActionKind::RollbackHost,
+            Self::Abort => ActionKind::Abort,
+            Self::LeaveDown => ActionKind::LeaveDown,
         }
     }
 

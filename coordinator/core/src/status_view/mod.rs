@@ -17,6 +17,7 @@ use grayfin_types::{
     plan::HostPlan,
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
+    status_view::ActionKind,
     status_view::{HostGroup, OperatorAction, Progress, RolloutHealth, StatusView, Wait},
     step::Direction,
     text::{format_count, format_duration, format_time_progress},
@@ -562,6 +563,7 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
     if verbs.is_empty() && rollout.has_open_loss() {
         let effect = "when you know what became of the rows: let maintenance continue".to_owned();
         return vec![OperatorAction {
+            kind: ActionKind::AcknowledgeLoss,
             command: data_loss::acknowledge_command(&rollout.id),
             effect,
         }];
@@ -576,32 +578,32 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
     }
 
     let is_forgotten = state.lock_of(&rollout.id).is_some_and(|lock| lock.forgotten);
-    let commands = operator_actions::suggested_commands(state, rollout, wall_ms);
     if is_forgotten || is_lent || verbs.is_empty() {
-        let effect = if is_forgotten {
-            "break the lock: the new agent of its host does not know it"
+        let (kind, effect) = if is_forgotten {
+            (ActionKind::BreakLock, "break the lock: the new agent of its host does not know it")
         } else if is_lent {
-            "only if the tool is gone: wait for the nodes, and end the turn"
+            (ActionKind::EndTurn, "only if the tool is gone: wait for the nodes, and end the turn")
         } else if state.has_failed_hosts(&rollout.cluster) {
-            "repair the failed host"
+            (ActionKind::Repair, "repair the failed host")
         } else if operator_actions::has_failed_target(state, rollout)
             || crate::apply::rollback::has_failed(state, rollout)
         {
-            "upgrade to a version with the fix"
+            (ActionKind::Start, "upgrade to a version with the fix")
         } else {
-            "start again; finished hosts are skipped"
+            (ActionKind::Start, "start again; finished hosts are skipped")
         };
-        let action = |command| OperatorAction { command, effect: effect.to_owned() };
+        let action = |command| OperatorAction { kind, command, effect: effect.to_owned() };
+        let commands = operator_actions::suggested_commands(state, rollout, wall_ms);
         return commands.into_iter().map(action).collect();
     }
 
-    let effects = verbs.into_iter().map(|verb| {
-        rollback::describe_effect(verb, rollout)
-            .unwrap_or_else(|| describe_effect(state, verb, rollout))
-    });
-    // Here the commands are those of the same actions, in the same order.
-    let pairs = commands.into_iter().zip(effects);
-    pairs.map(|(command, effect)| OperatorAction { command, effect }).collect()
+    let to_action = |verb: RolloutAction| OperatorAction {
+        kind: verb.kind(),
+        command: verb.command(&rollout.id),
+        effect: rollback::describe_effect(verb, rollout)
+            .unwrap_or_else(|| describe_effect(state, verb, rollout)),
+    };
+    verbs.into_iter().map(to_action).collect()
 }
 
 /// Lists what an operator can vouch for, where a host has halted the rollout.
@@ -615,6 +617,7 @@ pub(super) fn vouch_actions(
     let run = rollout.current_host().filter(|run| is_halted && !operator_actions::is_busy(run));
     let Some(run) = run else { return Vec::new() };
     let action = |(fact, _): (VouchedFact, String)| OperatorAction {
+        kind: ActionKind::Vouch,
         command: fact.vouch_command(&rollout.id, &run.host),
         effect: format!("continue, if you have checked it with `{}`", fact.check_script()),
     };

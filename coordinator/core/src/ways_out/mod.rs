@@ -21,6 +21,7 @@ use grayfin_types::{
     memory::row_loss_digest,
     plan::{NODES_UP, PlanRequest},
     rollout::RolloutState,
+    ways_out::WayStep,
     ways_out::{Consent, Goal, Outcome, WayKind, WayOut, WaysOut, WaysRequest},
 };
 
@@ -78,6 +79,9 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
         cluster: cluster.clone(),
         rollout: active.map(|it| it.id.clone()),
         abort: ending.as_ref().filter(|_| can_abort).map(|it| it.step.command()),
+        leaves_down: ending
+            .as_ref()
+            .is_some_and(|it| matches!(it.step, WayStep::Abort { leave_down: true, .. })),
         failed_hosts: situation.failed_hosts.clone(),
         failures: situation.describe_failures(),
         serves,

@@ -5,6 +5,7 @@ use grayfin_types::{
     fleet::{ClusterState, FleetRolloutStatus},
     reason::Reason,
     rollout::{Explanation, HostInfo, RolloutState, RolloutStatus},
+    status_view::ActionKind,
     status_view::{OperatorAction, StatusView},
     ways_out::{Outcome, WayKind, WaysOut, WaysRequest, repair_command},
 };
@@ -12,7 +13,6 @@ use grayfin_types::{
 use crate::{
     apply::{
         failures::{mixed_versions, owes_soak},
-        operator_actions::RolloutAction,
         remaining::unrestarted_hosts,
     },
     state::{Rollout, State},
@@ -110,13 +110,13 @@ fn align_advice(rollout: &Rollout, ways_out: &WaysOut, situation: &mut StatusVie
     } else if let Some(abort) = &ways_out.abort {
         if rollout.halt.reason.as_ref().is_some_and(|why| why.code == Code::HookFailed) {
             // Only a hook has failed and the host's nodes are up, so do not offer to leave it down.
-            situation
-                .actions
-                .retain(|it| it.command != RolloutAction::LeaveDown.command(&rollout.id));
+            situation.actions.retain(|it| it.kind != ActionKind::LeaveDown);
         }
         // Use the abort command of the ways out, which may add `--accept-disk-risk`.
-        let abort_action = situation.actions.iter_mut().rfind(|it| abort.starts_with(&it.command));
-        if let Some(action) = abort_action {
+        let kind = if ways_out.leaves_down { ActionKind::LeaveDown } else { ActionKind::Abort };
+        let is_replaced = |it: &&mut OperatorAction| [kind, ActionKind::Abort].contains(&it.kind);
+        if let Some(action) = situation.actions.iter_mut().rfind(is_replaced) {
+            action.kind = kind;
             action.command.clone_from(abort);
         }
     }
@@ -127,7 +127,11 @@ fn start_actions(ways_out: &WaysOut) -> impl Iterator<Item = OperatorAction> {
     let starts =
         ways_out.ways.iter().filter(|way| !matches!(way.kind, WayKind::Retry | WayKind::Isolate));
     starts.filter_map(|way| {
-        Some(OperatorAction { command: way.commands.last()?.clone(), effect: way.title.clone() })
+        Some(OperatorAction {
+            kind: ActionKind::Start,
+            command: way.commands.last()?.clone(),
+            effect: way.title.clone(),
+        })
     })
 }
 

@@ -8,6 +8,7 @@ use grayfin_coordinator_core::state::alarms::is_alarm;
 use grayfin_types::{
     Code, RolloutId,
     reason::Responsible,
+    status_view::ActionKind,
     status_view::{OperatorAction, StatusView, Wait},
     ways_out::{WaysOut, halt_remedy, repair_command},
 };
@@ -20,7 +21,6 @@ use crate::cli::{
     output::WIDTH,
     text::{Text, Tone},
 };
-use crate::legacy::text::is_vouch;
 
 /// Rows of a terminal of [`WIDTH`] columns, apart from the table of hosts.
 const ROWS_MAX: usize = 24;
@@ -107,8 +107,8 @@ impl HaltScreen<'_> {
         let remedy =
             halt_wait.map_or_else(|| halt_remedy(&self.ways_out.cluster), |it| it.remedy.clone());
         out.paragraph(Tone::Title, "To do: ", &remedy, width);
-        for OperatorAction { command, effect } in self.view.actions.iter().filter(|it| is_vouch(it))
-        {
+        let vouches = self.view.actions.iter().filter(|it| it.kind == ActionKind::Vouch);
+        for OperatorAction { command, effect, .. } in vouches {
             let effect = grayfin_language::translate(effect);
             out.paragraph_of_names(Tone::Plain, "Or: ", &format!("{effect}: `{command}`"), width);
         }

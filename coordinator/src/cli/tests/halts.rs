@@ -26,6 +26,7 @@ fn failure(nodes: usize, log_lines: usize, options: &str) -> RolloutStatus {
         cluster: "trade".parse().unwrap(),
         rollout: Some(halted().id),
         abort: Some("grayfin rollout abort 4f1c --leave-down --reason REASON".to_owned()),
+        leaves_down: true,
         failed_hosts: vec!["db3".parse().unwrap()],
         failures: Vec::new(),
         serves: "The database serves.".to_owned(),
