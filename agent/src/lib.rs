@@ -24,6 +24,7 @@ pub mod process;
 pub mod serve;
 mod shell;
 pub mod step_context;
+pub mod step_summary;
 pub mod steps;
 mod terminal;
 #[cfg(feature = "testing")]

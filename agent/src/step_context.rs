@@ -38,16 +38,6 @@ pub(crate) fn process_error(error: &process::Error, action: &str) -> StepError {
     StepError::new(error.code(), format!("{action}: {}", error_chain(error)))
 }
 
-/// A step's result for operators: `4 of 4 processes gone after 1.2 s`.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct StepSummary(pub String);
-
-impl<T: Into<String>> From<T> for StepSummary {
-    fn from(text: T) -> Self {
-        Self(text.into())
-    }
-}
-
 /// Why a step failed: an error code and a message for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]

@@ -266,6 +266,9 @@ pub enum StagingEvent {
     Finished {
         #[serde(rename = "seen")]
         detail: String,
+        /// The summary without its routine details, if it has any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        brief: Option<String>,
         took_ms: u64,
     },
     /// It failed; nothing was disturbed.
@@ -289,6 +292,9 @@ pub enum Event {
         step: Step,
         #[serde(rename = "seen")]
         detail: String,
+        /// The summary without its routine details, if it has any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        brief: Option<String>,
         took_ms: u64,
         /// The backup that was taken, for the step `backup`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -452,6 +458,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
         Event::Finished {
             step,
             detail: summary,
+            brief,
             took_ms,
             backup,
             units_down,
@@ -462,6 +469,7 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
         } => {
             let kind = ReportKind::Finished {
                 took_ms: *took_ms,
+                brief: brief.clone(),
                 backup: backup.clone(),
                 units_down: units_down.clone(),
                 processes: processes.clone(),
@@ -517,8 +525,8 @@ fn sequence_report(event: &Event) -> Option<ReportContent> {
 fn staging_report(event: &StagingEvent) -> ReportContent {
     let (kind, summary) = match event {
         StagingEvent::Started { .. } => (ReportKind::Started, String::new()),
-        StagingEvent::Finished { detail: summary, took_ms } => {
-            (ReportKind::finished(*took_ms), summary.clone())
+        StagingEvent::Finished { detail: summary, brief, took_ms } => {
+            (ReportKind::finished_with(*took_ms, brief.clone()), summary.clone())
         }
         StagingEvent::Failed { code, message } => {
             (ReportKind::Failed { code: *code, message: message.clone() }, String::new())

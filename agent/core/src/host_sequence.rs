@@ -663,6 +663,8 @@ pub enum PrecheckResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepSuccess {
     pub detail: String,
+    /// `detail` without its routine parts, if it has any.
+    pub brief: Option<String>,
     pub took_ms: u64,
 }
 
@@ -778,11 +780,12 @@ fn record_result(
             };
             let units_down = journaled_names(UNITS_DOWN);
             let missing_objects = journaled_names(MISSING_OBJECTS);
-            let StepSuccess { detail, took_ms } = success.clone();
+            let StepSuccess { detail, brief, took_ms } = success.clone();
             let processes = joined_processes(lock, step);
             Event::Finished {
                 step,
                 detail,
+                brief,
                 took_ms,
                 backup,
                 units_down,

@@ -33,6 +33,7 @@ pub fn next_action(
     match outcome {
         Some(Ok(success)) if attempts > 0 => StagingAction::Write(StagingEvent::Finished {
             detail: success.detail.clone(),
+            brief: success.brief.clone(),
             took_ms: success.took_ms,
         }),
         Some(Err(failure)) => StagingAction::Write(StagingEvent::Failed {

@@ -154,7 +154,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        step_context::StepSummary,
+        step_summary::StepSummary,
         testing::{FakeEnvironment, LossyFile, step_input},
     };
 

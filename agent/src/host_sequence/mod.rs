@@ -41,8 +41,9 @@ use crate::{
     io_tracker::IoTracker,
     ledger::{self, Ledger, Locks},
     step_context::{
-        Canceller, Context, Coordination, ReportSink, StepError, StepInput, StepLedger, StepSummary,
+        Canceller, Context, Coordination, ReportSink, StepError, StepInput, StepLedger,
     },
+    step_summary::StepSummary,
     steps::{Executor, Precheck},
 };
 
@@ -407,7 +408,7 @@ impl<E: Executor> Runner<E> {
         } else {
             StepSummary::default()
         };
-        Ok(step_success(&[&execute_summary.0, &verify_summary.0, &cleanup_summary.0], started_at))
+        Ok(step_success(vec![execute_summary, verify_summary, cleanup_summary], started_at))
     }
 
     async fn undo_step(
@@ -423,7 +424,7 @@ impl<E: Executor> Runner<E> {
             executor.undo(step, &ctx).await
         });
         let summary = undo.await.map_err(|e| step_failure(step, e))?;
-        Ok(step_success(&[&summary.0], started_at))
+        Ok(step_success(vec![summary], started_at))
     }
 
     async fn release(&self, lock_ctx: &Context) -> Result<(), StepError> {
@@ -507,13 +508,12 @@ fn step_failure(step: Step, error: StepError) -> StepFailure {
     StepFailure { step, code: error.code, message: error.message }
 }
 
-fn step_success(summaries: &[&str], started_at: std::time::Instant) -> StepSuccess {
-    let mut summaries: Vec<&str> =
-        summaries.iter().copied().filter(|summary| !summary.is_empty()).collect();
+fn step_success(mut summaries: Vec<StepSummary>, started_at: std::time::Instant) -> StepSuccess {
     // The execute and verify messages may be the same.
     summaries.dedup();
     let took_ms = millis(started_at.elapsed());
-    StepSuccess { detail: summaries.join("; "), took_ms }
+    let summary = StepSummary::from_iter(summaries);
+    StepSuccess { detail: summary.to_string(), brief: summary.brief(), took_ms }
 }
 
 /// Builds a transient report for a host and token.

@@ -26,7 +26,8 @@ use crate::{
     files::{RealDisk, create_dirs_durably},
     host_sequence::{FatalError, RunnerContext, call, lost_state, step_failure, step_success},
     ledger::{self, Ledger},
-    step_context::{Canceller, Context, Coordination, StepError, StepSummary},
+    step_context::{Canceller, Context, Coordination, StepError},
+    step_summary::StepSummary,
     steps::{Executor, Precheck},
     threads::run_blocking,
 };
@@ -142,7 +143,7 @@ impl<E: Executor> StagingLoop<E> {
 
         let result = self.stage_unless_replaced(&ctx, &canceller, current).await;
         Ok(match result {
-            Ok(summary) => Ok(step_success(&[&summary.0], started_at)),
+            Ok(summary) => Ok(step_success(vec![summary], started_at)),
             Err(e) => {
                 clean_up(&self.shared, &ctx).await;
                 remove_work_dir(ctx.work_dir());

@@ -30,7 +30,8 @@ use crate::{
     host::{logs, software::file_id, state_dirs::NodeSource},
     packages::Inspection,
     probe::{CommandError, Prober, Topology, cluster::LiveSettings, host::Refresh, run_blocking},
-    step_context::{Boxed, Context, Poller, StepError, StepSummary},
+    step_context::{Boxed, Context, Poller, StepError},
+    step_summary::StepSummary,
 };
 
 /// A node of this host, with its process if it runs.
@@ -345,12 +346,13 @@ impl ProbedNodes {
                 }
                 NodeRole::Controller | NodeRole::DdbAgent => continue,
             };
-            summaries.push(summary.unwrap_or_else(|why| format!("`{}`: {why}", node.alias)));
+            summaries.push(summary.unwrap_or_else(|why| format!("`{}`: {why}", node.alias).into()));
         }
 
-        let text =
-            if summaries.is_empty() { "nothing to flush".to_owned() } else { summaries.join("; ") };
-        Ok(text.into())
+        if summaries.is_empty() {
+            return Ok(StepSummary::routine("nothing to flush"));
+        }
+        Ok(summaries.into_iter().collect())
     }
 
     /// Flushes one data node, and waits until `deadline` for its pending transactions. The inner
@@ -360,7 +362,7 @@ impl ProbedNodes {
         ctx: &Context,
         node: &NodeSpec,
         deadline: Instant,
-    ) -> Result<Result<String, String>, StepError> {
+    ) -> Result<Result<StepSummary, String>, StepError> {
         ctx.check_cancelled()?;
         let alias = &node.alias;
         let pending_before = ctx.with_deadline(self.0.pending_transactions(node)).await?;
@@ -383,7 +385,8 @@ impl ProbedNodes {
                     let remaining = pending.flush;
                     return Ok(Ok(format!(
                         "`{alias}` still has {remaining} transactions to write out"
-                    )));
+                    )
+                    .into()));
                 }
                 Ok(_) => {
                     poller.pause(ctx).await?;
@@ -481,11 +484,11 @@ fn local_or_planned(topology: Topology, planned: &[NodeSpec]) -> Vec<NodeSpec> {
 }
 
 /// Describes a node's flush, including the engines that refused.
-fn describe_flush(alias: &NodeAlias, refusals: &[String]) -> String {
+fn describe_flush(alias: &NodeAlias, refusals: &[String]) -> StepSummary {
     if refusals.is_empty() {
-        return format!("`{alias}` has flushed");
+        return StepSummary::routine(format!("`{alias}` has flushed"));
     }
-    format!("`{alias}` has flushed, but not everything: {}", refusals.join("; "))
+    format!("`{alias}` has flushed, but not everything: {}", refusals.join("; ")).into()
 }
 
 /// The end of a log at some time, to read only what follows.

@@ -7,7 +7,8 @@ use grayfin_types::{Code, step::Step};
 use crate::{
     backup::{BackupStore, partial_name},
     files::remove_tree,
-    step_context::{Context, StepError, StepSummary},
+    step_context::{Context, StepError},
+    step_summary::StepSummary,
     steps::support::{
         backup_volume::ensure_volume_responsive,
         common::{cancellable_control, fail_point, file_error},
@@ -70,7 +71,7 @@ impl HostStep for BackupStep {
             if !has_manifest.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
                 return Err(missing_error());
             }
-            Ok("it is whole; the interlock is on".into())
+            Ok(StepSummary::routine("it is whole; the interlock is on"))
         })
         .await
     }
@@ -214,19 +215,27 @@ mod tests {
         // Somebody has run the old version by hand.
         installation_interlock(&upgrade).turn_off(&*steps.disk).unwrap();
         fs::write(raft.join("raftWAL"), "newer").unwrap();
-        assert_eq!(back_up_again(steps, &upgrade).await.unwrap(), "", "undoing has not failed");
+        assert_eq!(
+            back_up_again(steps, &upgrade).await.unwrap().to_string(),
+            "",
+            "undoing has not failed"
+        );
         assert_eq!(
             (installation_interlock(&upgrade).state(), host.count()),
             (InterlockState::Off, 1)
         );
         host.env.set_backup_may_be_old(true);
         let seen = back_up_again(steps, &upgrade).await.unwrap();
-        assert!(seen.contains("backup `trade-"), "{seen}");
+        assert!(seen.to_string().contains("backup `trade-"), "{seen}");
         assert_eq!(
             (installation_interlock(&upgrade).state(), host.count()),
             (InterlockState::On, 2)
         );
-        assert_eq!(back_up_again(steps, &upgrade).await.unwrap(), "", "it has them now");
+        assert_eq!(
+            back_up_again(steps, &upgrade).await.unwrap().to_string(),
+            "",
+            "it has them now"
+        );
 
         // The rollback is still open only with the metadata of before.
         let first = open_manifest(steps, &upgrade).unwrap().unwrap();
@@ -236,7 +245,7 @@ mod tests {
         assert_eq!(precheck, Precheck::Ready);
         fs::remove_dir_all(&raft).unwrap();
         let seen = back_up_again(steps, &upgrade).await.unwrap();
-        assert!(seen.contains("0 files"), "moved away, {seen}");
+        assert!(seen.to_string().contains("0 files"), "moved away, {seen}");
     }
 
     #[tokio::test]
@@ -258,7 +267,7 @@ mod tests {
         ensure_backup_exists(&host.steps, &guard).unwrap();
         ensure_backup_exists(&host.steps, &again).unwrap();
         let seen = back_up_again(&host.steps, &host.context(Step::Upgrade)).await.unwrap();
-        assert!(seen.contains("1 files, 3 B"), "{seen}");
+        assert!(seen.to_string().contains("1 files, 3 B"), "{seen}");
         assert_eq!(host.count(), 1);
     }
 }

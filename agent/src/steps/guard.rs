@@ -3,7 +3,8 @@
 use grayfin_types::Code;
 
 use crate::{
-    step_context::{Context, StepError, StepSummary},
+    step_context::{Context, StepError},
+    step_summary::StepSummary,
     steps::support::{
         common::installation_processes,
         copying::ensure_backup_exists,

@@ -23,9 +23,10 @@ use tokio::time::Instant;
 use crate::{
     host::logs::scripts::ScriptState,
     probe::node_control::{LocalNode, NodeSelfReport},
-    step_context::{Context, Key, Poller, StepError, StepSummary},
+    step_context::{Context, Key, Poller, StepError},
+    step_summary::StepSummary,
     steps::support::{
-        common::{is_worker_role, join_summaries, with_remedy},
+        common::{is_worker_role, with_remedy},
         hooks::put_into_service,
         host::{HostStep, HostSteps, Precheck},
         memory::{
@@ -140,7 +141,7 @@ impl HostStep for JoinStep {
         // Best effort: without this entry the coordinator takes the processes from the next probe.
         ctx.append_journal(&PROCESSES, &processes).ok();
         let count = processes.len();
-        Ok(format!("{count} nodes answer with {}", ctx.plan().target).into())
+        Ok(StepSummary::routine(format!("{count} nodes answer with {}", ctx.plan().target)))
     }
 }
 
@@ -259,15 +260,8 @@ async fn finish_join(
     let pending =
         ctx.with_deadline(host.nodes(ctx).pending_settings(ctx)).await.unwrap_or_default();
     let unapplied = describe_unapplied(&pending).unwrap_or_default();
-    Ok(join_summaries([
-        ready,
-        scopes_summary,
-        dependent_units,
-        in_service,
-        missing,
-        scripts,
-        unapplied,
-    ]))
+    let summary = StepSummary::routine(ready).and(scopes_summary).and(dependent_units);
+    Ok(summary.and(in_service).and(missing).and(scripts).and(unapplied))
 }
 
 /// Returns why a node has not joined yet, `None` if it has; fails if waiting cannot help.

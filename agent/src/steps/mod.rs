@@ -68,15 +68,16 @@ use self::{
 use crate::{
     config::Installation,
     process::{Helper, Scope},
-    step_context::{Context, StepError, StepSummary, process_error},
+    step_context::{Context, StepError, process_error},
+    step_summary::StepSummary,
 };
 
 pub use self::support::{
     common::FAIL_POINTS,
-    config_drift::snapshot_settings,
+    hooks::traffic::{HookSite, TrafficHooks},
     host::{HostSteps, Precheck},
-    interlock::{RestoreContext, restore_in_place},
-    traffic::{HookSite, TrafficHooks},
+    start::config_drift::snapshot_settings,
+    stop::interlock::{RestoreContext, restore_in_place},
 };
 
 /// Calls a method of [`HostStep`] on the type that implements `$step`.

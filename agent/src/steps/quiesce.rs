@@ -17,12 +17,11 @@ use serde_json::Value;
 use crate::{
     config::StopMethod,
     probe::node_control::LocalNode,
-    step_context::{Context, Poller, StepError, StepSummary, StopPermit, process_error},
+    step_context::{Context, Poller, StepError, StopPermit, process_error},
+    step_summary::StepSummary,
     steps::support::{
         backup_volume::select_parts,
-        common::{
-            fail_point, format_aliases, installation_systemctl, is_worker_role, join_summaries,
-        },
+        common::{fail_point, format_aliases, installation_systemctl, is_worker_role},
         copying::{precopy, remove_precopy},
         failed_nodes::{has_failed, record_down_nodes, skipped_by_undo},
         hooks::{close_connections, is_out_of_service, return_to_service, take_out_of_service},
@@ -83,7 +82,7 @@ impl HostStep for QuiesceStep {
             ensure_all_running(host, ctx).await?;
         }
 
-        let mut summaries = vec![precopy(host, ctx).await?];
+        let mut summary = precopy(host, ctx).await?;
         capture_all(host, ctx).await?;
         let out_of_service = take_out_of_service(host, ctx).await?;
         // Queries first: a batch job that begins meanwhile is still awaited.
@@ -103,25 +102,18 @@ impl HostStep for QuiesceStep {
             if is_before_first_stop(host, ctx).await? {
                 record_before_stop(host, ctx).await?;
             }
-            let summaries = [NOTHING_RUNS.to_owned(), out_of_service, drain_summary];
-            return Ok(join_summaries(summaries.into_iter().chain([take_job_waits(ctx)])));
+            let summary = StepSummary::routine(NOTHING_RUNS).and(out_of_service).and(drain_summary);
+            return Ok(summary.and(take_job_waits(ctx)));
         }
 
         let specs: Vec<NodeSpec> = workers.iter().map(|node| node.spec.clone()).collect();
         let flush_summary = ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??;
-        summaries.extend([
-            out_of_service,
-            queries_summary,
-            drain_summary,
-            flush_summary.0,
-            describe_cut_off(host, ctx).await?,
-        ]);
+        summary = summary.and(out_of_service).and(queries_summary).and(drain_summary);
+        summary = summary.and(flush_summary).and(describe_cut_off(host, ctx).await?);
 
-        summaries.extend(take_down_in_order(host, ctx, &workers, &agents).await?);
-        summaries.push(take_down_restarted(host, ctx).await?);
-        summaries.push(take_job_waits(ctx));
-        summaries.push(describe_losses(ctx)?);
-        Ok(join_summaries(summaries))
+        summary.push(take_down_in_order(host, ctx, &workers, &agents).await?);
+        summary.push(take_down_restarted(host, ctx).await?);
+        Ok(summary.and(take_job_waits(ctx)).and(describe_losses(ctx)?))
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -140,7 +132,7 @@ impl HostStep for QuiesceStep {
             return Err(StepError::new(Code::StopFailed, message));
         }
         let nodes = format_aliases(local_nodes.iter().map(|node| &node.spec.alias));
-        Ok(format!("down: {nodes}").into())
+        Ok(StepSummary::routine(format!("down: {nodes}")))
     }
 
     /// Starts everything that went down here, and lets systemd start units again.
@@ -149,7 +141,7 @@ impl HostStep for QuiesceStep {
         // Removing the pre-copy may take a while, so it comes after the nodes' start.
         remove_precopy(host, ctx).await;
         let scopes = move_into_scopes(host, ctx).await;
-        let summary = join_summaries([summary.0, scopes, start_dependent_units(ctx).await?]);
+        let summary = summary.and(scopes).and(start_dependent_units(ctx).await?);
 
         let down_nodes = format_aliases(&skipped_by_undo(ctx)?);
         if down_nodes.is_empty() {
@@ -158,10 +150,8 @@ impl HostStep for QuiesceStep {
         if let Some(version) = &ctx.host_plan().from {
             ctx.with_deadline(host.nodes(ctx).assume_version(version)).await?;
         }
-        Ok(join_summaries([
-            summary.0,
-            format!("down as before, so the host is not put into service: {down_nodes}"),
-        ]))
+        Ok(summary
+            .and(format!("down as before, so the host is not put into service: {down_nodes}")))
     }
 }
 
@@ -175,8 +165,8 @@ async fn is_auto_restart_off(host: &HostSteps, ctx: &Context) -> Result<bool, St
 
 /// Stops nodes that were restarted: a site's watchdog checks every minute, and data nodes may take
 /// longer than that to exit.
-async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
-    let mut summaries = Vec::new();
+async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
+    let mut summaries = StepSummary::default();
     for _ in 0..ROUNDS_MAX {
         if host.running_nodes(ctx, is_stopped_in_quiesce).await?.is_empty() {
             break;
@@ -189,9 +179,10 @@ async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, 
 
         let names = format_aliases(restarted.iter().map(|node| &node.spec.alias));
         let summary = take_agents_down(host, ctx, &restarted).await?;
-        summaries.push(format!("somebody had started {names} again; {summary}"));
+        summaries.push(format!("somebody had started {names} again"));
+        summaries.push(summary);
     }
-    Ok(join_summaries(summaries).0)
+    Ok(summaries)
 }
 
 /// Stops workers and DolphinDB agents, and returns the summaries.
@@ -203,8 +194,8 @@ async fn take_down_in_order(
     ctx: &Context,
     workers: &[LocalNode],
     agents: &[LocalNode],
-) -> Result<Vec<String>, StepError> {
-    let mut summaries = Vec::new();
+) -> Result<StepSummary, StepError> {
+    let mut summaries = StepSummary::default();
     if let Err(why) = check_workers_survive(ctx, agents, workers).await? {
         summaries.push(format!("the data nodes went before the DolphinDB agent: {why}"));
         summaries.push(stop_nodes(host, ctx, workers).await?);
@@ -228,9 +219,9 @@ async fn take_down_with_follower(
     ctx: &Context,
     workers: &[LocalNode],
     agents: &[LocalNode],
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     if workers.is_empty() {
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
     // The guard's result may be stale: a host agent that crashed since resumes here.
     if ctx.captured(&DOWN)?.is_none() {
@@ -244,7 +235,7 @@ async fn take_down_with_follower(
     let mut workers_exit = Box::pin(async {
         let (workers_summary, agents_summary) =
             tokio::join!(wait_for_exit(ctx, workers), wait_for_agents(host, ctx, agents));
-        Ok::<_, StepError>(join_summaries([workers_summary?, agents_summary?]).0)
+        Ok::<_, StepError>(workers_summary?.and(agents_summary?))
     });
     let find_follower = Box::pin(stoppable_follower(host, ctx));
     let follower = tokio::select! {
@@ -257,7 +248,7 @@ async fn take_down_with_follower(
     // Both are awaited, even if one of them fails.
     let (workers_summary, follower_summary) =
         tokio::join!(workers_exit, stop_follower(host, ctx, permit, follower));
-    Ok(join_summaries([workers_summary?, follower_summary?]).0)
+    Ok(workers_summary?.and(follower_summary?))
 }
 
 /// Finds a follower controller of this host that may go down now.
@@ -293,10 +284,10 @@ async fn stop_follower(
     ctx: &Context,
     permit: StopPermit,
     follower: LocalNode,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let follower = [follower];
     if persist_stop_intent(ctx, permit, &follower)?.is_err() {
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
     signal_to_stop(ctx, &follower)?;
     let summary = wait_for_exit(ctx, &follower).await?;
@@ -339,7 +330,7 @@ async fn take_agents_down(
     host: &HostSteps,
     ctx: &Context,
     agents: &[LocalNode],
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let summary = stop_nodes(host, ctx, agents).await?;
     if !agents.is_empty() {
         stop_idle_units(host, ctx).await?;
@@ -352,9 +343,9 @@ async fn wait_for_agents(
     host: &HostSteps,
     ctx: &Context,
     agents: &[LocalNode],
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     if agents.is_empty() {
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
     let summary = wait_for_exit(ctx, agents).await?;
     stop_idle_units(host, ctx).await?;

@@ -14,12 +14,13 @@ use crate::{
     files::{self, PathExt, display_path, remove_tree, sync_rename},
     host::state_dirs::{BackupSource, measure_sizes},
     packages::{StagedPackage, obstacles::InstalledTree},
-    step_context::{Context, StepError, StepSummary},
+    step_context::{Context, StepError},
+    step_summary::StepSummary,
     steps::support::{
         backup_volume::{ensure_volume_responsive, select_parts},
         common::{
-            backup_error, cancellable_control, file_error, join_summaries, package_error,
-            reporting_control, stage_dir,
+            backup_error, cancellable_control, file_error, package_error, reporting_control,
+            stage_dir,
         },
         config_drift::snapshot_settings,
         copying::has_backup,
@@ -98,7 +99,7 @@ impl HostStep for StageStep {
             return Ok(StepSummary::default());
         }
         if ctx.plan().kind().is_restart() {
-            return Ok(check_disk_space(host, ctx, None).await?.into());
+            return check_disk_space(host, ctx, None).await;
         }
 
         let owned_host = host.clone();
@@ -128,8 +129,8 @@ impl HostStep for StageStep {
         let unchecked = ensure_loadable(host, ctx, &staged, dry_run.changes).await?;
         let disk_space = check_disk_space(host, ctx, None).await?;
         snapshot_settings(host, ctx).await?;
-        let parts = [format!("{files} files verified"), dry_run.summary, disk_space];
-        Ok(join_summaries(parts.into_iter().chain(unchecked)))
+        let summary = StepSummary::routine(format!("{files} files verified")).and(dry_run.summary);
+        Ok(summary.and(disk_space).and(StepSummary::from_iter(unchecked)))
     }
 }
 
@@ -172,14 +173,14 @@ fn dry_run(
     };
     for plugin in &outdated_plugins {
         let plugin = plugin.display();
-        dry_run
-            .summary
-            .push_str(&format!("; `{plugin}` stays, since the package has an older one"));
+        dry_run.summary.push(format!("`{plugin}` stays, since the package has an older one"));
     }
     if !skipped_site_paths.is_empty() {
         let names: Vec<String> = skipped_site_paths.iter().map(|it| display_path(it)).collect();
         let names = names.join(", ");
-        dry_run.summary.push_str(&format!("; skipped, since they are this host's own: {names}"));
+        dry_run.summary.push(StepSummary::routine(format!(
+            "skipped, since they are this host's own: {names}"
+        )));
     }
     Ok(dry_run)
 }
@@ -190,7 +191,7 @@ async fn check_disk_space(
     host: &HostSteps,
     ctx: &Context,
     unpacked_bytes: Option<u64>,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let parts = select_parts(host, ctx).await?;
     let host = host.clone();
     ctx.run_blocking(move |ctx| {
@@ -215,8 +216,10 @@ async fn check_disk_space(
 
         ensure_space(&host, ctx, &requirements)?;
         Ok(backup.map_or_else(
-            || "the backup is there".to_owned(),
-            |backup| format!("disk space for a backup of {}", format_bytes(backup)),
+            || "the backup is there".into(),
+            |backup| {
+                StepSummary::routine(format!("disk space for a backup of {}", format_bytes(backup)))
+            },
         ))
     })
     .await
@@ -244,7 +247,7 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSumm
 
         let has_lock = ctx.token().0 != 0;
         let removed = if has_lock { prune_backups(&host, ctx)? } else { Vec::new() };
-        Ok(join_summaries(removed.iter().map(|name| format!("removed the old backup `{name}`"))))
+        Ok(removed.iter().map(|name| format!("removed the old backup `{name}`")).collect())
     })
     .await
 }

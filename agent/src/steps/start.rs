@@ -9,7 +9,8 @@ use crate::{
     files::{PathExt, display_path},
     host::state_dirs::BackupSource,
     probe::node_control::LocalNode,
-    step_context::{Context, StepError, StepSummary},
+    step_context::{Context, StepError},
+    step_summary::StepSummary,
     steps::{
         legacy::records_start_intent,
         support::{

@@ -12,10 +12,11 @@ use crate::{
     checks::stop_script::check_scope,
     config::StopMethod,
     probe::node_control::LocalNode,
-    step_context::{Context, StepError, StepSummary, process_error},
+    step_context::{Context, StepError, process_error},
+    step_summary::StepSummary,
     steps::support::{
         account::{script_account, site_program},
-        common::{fail_point, is_control_role, join_summaries},
+        common::{fail_point, is_control_role},
         host::{HostStep, HostSteps, Precheck},
         interlock::ensure_nothing_runs,
         jobs::take_job_waits,
@@ -58,12 +59,12 @@ impl HostStep for StopStep {
             if running.is_empty() {
                 stop_all_units(ctx).await?;
                 if count == 0 {
-                    return Ok("no process of the installation runs".into());
+                    return Ok(StepSummary::routine("no process of the installation runs"));
                 }
                 let elapsed = format_duration(millis(ctx.now().duration_since(started_at)));
                 let noun = if count == 1 { "process" } else { "processes" };
                 let summary = format!("{count} {noun} ended after {elapsed}");
-                return Ok(join_summaries([summary, take_job_waits(ctx)]));
+                return Ok(StepSummary::routine(summary).and(take_job_waits(ctx)));
             }
 
             count += running.len();
@@ -82,7 +83,7 @@ impl HostStep for StopStep {
 
     async fn verify(_: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         ensure_nothing_runs(ctx)?;
-        Ok("no process of the installation runs".into())
+        Ok(StepSummary::routine("no process of the installation runs"))
     }
 
     /// Restarts the controllers and the DolphinDB agent.

@@ -57,7 +57,8 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
             }
             NextAction::Run { intents, step, .. } => {
                 intents.into_iter().try_for_each(write)?;
-                let success = StepSuccess { detail: "as it should be".to_owned(), took_ms: 1 };
+                let success =
+                    StepSuccess { detail: "as it should be".to_owned(), brief: None, took_ms: 1 };
                 outcome = Some(ActionOutcome::Ran(step, Ok(success)));
             }
             NextAction::Undo { .. } | NextAction::Release => unreachable!("nothing fails"),

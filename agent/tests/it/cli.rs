@@ -188,7 +188,9 @@ fn open_lock_with_backup(site: &AgentDir, token: Token, failing: Step, undone: b
     let write = |event| ledger.append(EntryBody::Sequence { token, event }).map(drop).unwrap();
     let result = |step, is_ok: bool| {
         let failure = StepFailure { step, code: Code::UndoImpossible, message: "no".to_owned() };
-        is_ok.then_some(StepSuccess { detail: String::new(), took_ms: 1 }).ok_or(failure)
+        is_ok
+            .then_some(StepSuccess { detail: String::new(), brief: None, took_ms: 1 })
+            .ok_or(failure)
     };
     let mut outcome = None;
     loop {

@@ -123,6 +123,7 @@ fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
     for step in [Step::Stage, Step::Guard] {
         write(Event::Started { step, attempt: 1 });
         write(Event::Finished {
+            brief: None,
             step,
             detail: String::new(),
             took_ms: 0,

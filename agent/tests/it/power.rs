@@ -21,7 +21,8 @@ use grayfin_agent::{
     backup::{BackupStore, PrecopyRequest, create_backup_dir, run_precopy},
     files::{Attributes, IoControl, RealDisk, walk},
     host::state_dirs::BackupSource,
-    step_context::{StepError, StepSummary},
+    step_context::StepError,
+    step_summary::StepSummary,
     steps::{Executor, Precheck, RestoreContext, restore_in_place},
     testing::{Fault, FaultyDisk},
 };

@@ -153,5 +153,5 @@ impl AgentCore {
 }
 
 fn success() -> StepSuccess {
-    StepSuccess { detail: String::new(), took_ms: 1 }
+    StepSuccess { detail: String::new(), brief: None, took_ms: 1 }
 }

@@ -104,6 +104,9 @@ pub enum ReportKind {
     Finished {
         /// Milliseconds by the host agent's monotonic clock.
         took_ms: u64,
+        /// The summary without its routine details, if it has any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        brief: Option<String>,
         /// The backup that was taken, where that was the step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         backup: Option<VerifiedBackup>,
@@ -176,8 +179,13 @@ impl ReportKind {
 
     /// A finished step with nothing to report but its duration.
     pub const fn finished(took_ms: u64) -> Self {
+        Self::finished_with(took_ms, None)
+    }
+
+    pub const fn finished_with(took_ms: u64, brief: Option<String>) -> Self {
         Self::Finished {
             took_ms,
+            brief,
             backup: None,
             units_down: Vec::new(),
             processes: None,
@@ -204,7 +212,8 @@ pub struct Report {
     pub undo: bool,
     #[serde(rename = "happened")]
     pub kind: ReportKind,
-    /// A human-readable observation: `4 of 4 processes gone after 1.2 s`.
+    /// A human-readable observation: `4 of 4 processes gone after 1.2 s`. For a failed staging,
+    /// the finding that a later rollout is to quote.
     #[serde(rename = "seen", default)]
     pub detail: String,
     /// Position in the ledger, 0 for a transient progress report that may be lost.
@@ -235,6 +244,7 @@ impl Report {
             | ReportKind::Failed { message: text, .. }
             | ReportKind::Node { state: text, .. } => texts.push(text),
             ReportKind::Finished {
+                brief,
                 backup,
                 units_down,
                 missing_objects,
@@ -242,7 +252,9 @@ impl Report {
                 script_warnings,
                 ..
             } => {
-                texts.extend(backup.iter_mut().map(|backup| &mut backup.name).chain(units_down));
+                texts.extend(
+                    backup.iter_mut().map(|backup| &mut backup.name).chain(units_down).chain(brief),
+                );
                 texts.extend(
                     missing_objects.iter_mut().chain(failed_scripts).chain(script_warnings),
                 );

@@ -46,6 +46,7 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
         write(Event::Started { step, attempt: 1 });
         let (seen, units_down) = (String::new(), Vec::new());
         write(Event::Finished {
+            brief: None,
             step,
             detail: seen,
             took_ms: 1,

@@ -8,9 +8,10 @@ use grayfin_types::Code;
 use super::{capture_all, is_affected, mask_units};
 use crate::{
     probe::node_control::LocalNode,
-    step_context::{Context, StepError, StepSummary},
+    step_context::{Context, StepError},
+    step_summary::StepSummary,
     steps::support::{
-        common::{installation_systemctl, is_worker_role, join_summaries},
+        common::{installation_systemctl, is_worker_role},
         hooks::{close_connections, take_out_of_service},
         host::HostSteps,
         interlock::{InterlockState, installation_interlock},
@@ -32,7 +33,7 @@ pub(super) async fn stop_isolated_nodes(
     capture_all(host, ctx).await?;
     running_isolated_nodes(host, ctx).await?;
     let mut summaries =
-        vec![take_out_of_service(host, ctx).await?, close_connections(host, ctx).await?];
+        take_out_of_service(host, ctx).await?.and(close_connections(host, ctx).await?);
     wait_for_jobs(host, ctx).await?;
     capture_dependent_units(ctx).await?;
     mask_units(ctx).await?;
@@ -49,7 +50,7 @@ pub(super) async fn stop_isolated_nodes(
         if !workers.is_empty() {
             // The repair finds them down, and starts another version on their files.
             let specs = Vec::from_iter(workers.iter().map(|node| node.spec.clone()));
-            summaries.push(ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??.0);
+            summaries.push(ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??);
         }
         let nodes = if workers.is_empty() { agents } else { workers };
         record_stop_intent(host, ctx, &nodes).await?;
@@ -66,8 +67,7 @@ pub(super) async fn stop_isolated_nodes(
     if installation_interlock(ctx).state() == InterlockState::On {
         release_executable(host, ctx).await?;
     }
-    summaries.extend([take_job_waits(ctx), describe_losses(ctx)?]);
-    Ok(join_summaries(summaries))
+    Ok(summaries.and(take_job_waits(ctx)).and(describe_losses(ctx)?))
 }
 
 /// The isolated nodes that still run. Fails if systemd would end another node together with one.

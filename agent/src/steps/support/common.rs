@@ -12,7 +12,7 @@ use crate::{
         installation::{InstallationProcess, server_processes},
         units::Systemctl,
     },
-    step_context::{Context, StepError, StepSummary, process_error},
+    step_context::{Context, StepError, process_error},
 };
 
 pub(in crate::steps) fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &str) -> String {
@@ -133,13 +133,6 @@ pub(in crate::steps) fn format_aliases<'a>(
 
 pub(in crate::steps) fn is_worker_role(role: NodeRole) -> bool {
     matches!(role, NodeRole::DataNode | NodeRole::ComputeNode)
-}
-
-/// Joins the non-empty summaries into one.
-pub(in crate::steps) fn join_summaries(summaries: impl IntoIterator<Item = String>) -> StepSummary {
-    let summaries: Vec<String> =
-        summaries.into_iter().filter(|summary| !summary.is_empty()).collect();
-    summaries.join("; ").into()
 }
 
 /// Whether the role is neither data node nor compute node.

@@ -20,7 +20,8 @@ use crate::{
     files::{Disk, IoControl, PathExt, RealDisk, create_dirs_durably},
     host::state_dirs::BackupSource,
     probe::node_control::LocalNode,
-    step_context::{Boxed, Context, Key, StepError, StepSummary},
+    step_context::{Boxed, Context, Key, StepError},
+    step_summary::StepSummary,
     steps::support::{
         backup_volume::{
             COPY_PACE, ensure_volume_responsive, is_too_slow, prepare_backup_dir, select_parts,
@@ -52,11 +53,11 @@ pub(in crate::steps) const NAME: Key<String> = Key::new("name");
 pub(in crate::steps) async fn precopy(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let nodes = host.local_nodes(ctx, |_| true).await?;
     if has_downtime_begun(ctx, &nodes) {
         // What was copied before is still there.
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
 
     let parts = select_parts(host, ctx).await?;
@@ -83,7 +84,7 @@ fn precopy_blocking(
     host: &HostSteps,
     ctx: &Context,
     parts: &[BackupSource],
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     ensure_volume_responsive(ctx)?;
     prepare_backup_dir(host, ctx)?;
 
@@ -110,7 +111,11 @@ fn precopy_blocking(
     if Instant::now() >= until && is_too_slow(totals.bytes, total, timeout) {
         return Err(slow_backup_error(ctx, totals.bytes, total));
     }
-    Ok(format!("{} files, {} copied before", totals.files, format_bytes(totals.bytes)))
+    Ok(StepSummary::routine(format!(
+        "{} files, {} copied before",
+        totals.files,
+        format_bytes(totals.bytes)
+    )))
 }
 
 /// Removes the precopy of a backup that will not be taken.
@@ -190,7 +195,7 @@ async fn copy_all(
             format!("backup `{name}`: {} files, {}", backup.files, format_bytes(backup.bytes));
         let proof = BackupProof { name, digest: backup.digest, bytes: backup.bytes };
         ctx.append_journal(&key, &proof)?;
-        Ok(summary.into())
+        Ok(StepSummary::routine(summary))
     })
     .await
 }
@@ -390,7 +395,7 @@ pub(in crate::steps) fn ensure_backup_exists(
 pub(in crate::steps) async fn back_up_again(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let owned_host = host.clone();
     let parts = ctx.run_blocking(move |ctx| {
         if ctx.is_backup_suspect() && installation_interlock(ctx).state() == InterlockState::Off {
@@ -400,11 +405,11 @@ pub(in crate::steps) async fn back_up_again(
     });
     let parts = parts.await?;
     if parts.is_empty() {
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
 
     let summary = back_up_parts(host, ctx, parts, &SECOND_BACKUP).await?;
-    Ok(format!("the backup lacked what has changed since, or was gone; {}", summary.0))
+    Ok(StepSummary::from("the backup lacked what has changed since, or was gone").and(summary))
 }
 
 /// Returns all metadata if any of them are not as in the last backup.

@@ -20,8 +20,9 @@ use crate::{
     },
     probe::init_script,
     step_context::{Context, Key, StepError},
+    step_summary::StepSummary,
     steps::support::{
-        common::{file_error, join_summaries, package_error},
+        common::{file_error, package_error},
         copying::open_backup,
         host::HostSteps,
         site_paths::captured_site_paths,
@@ -185,20 +186,23 @@ pub(in crate::steps) fn changed_kept_files(ctx: &Context) -> Result<Option<Strin
 pub(in crate::steps) fn describe_edits(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let kept_files = recorded_files(ctx)?;
-    let mut summaries = Vec::new();
+    let mut summaries = StepSummary::default();
     let is_newer_calendar =
         |path: &&String| planned_edits(ctx).is_some_and(|it| it.newer_calendars.contains(*path));
     let (calendars, edits): (Vec<_>, Vec<_>) = kept_files.keys().partition(is_newer_calendar);
     if !calendars.is_empty() {
-        summaries.push(format!(
+        summaries.push(StepSummary::routine(format!(
             "newer calendars that are kept: {files}",
             files = list_files(&calendars)
-        ));
+        )));
     }
     if !edits.is_empty() {
-        summaries.push(format!("edits that are kept: {files}", files = list_files(&edits)));
+        summaries.push(StepSummary::routine(format!(
+            "edits that are kept: {files}",
+            files = list_files(&edits)
+        )));
     }
 
     let planned = planned_edits(ctx).into_iter().flat_map(|it| &it.files);
@@ -216,5 +220,5 @@ pub(in crate::steps) fn describe_edits(
             summaries.push(format!("your copies are in {dir}"));
         }
     }
-    Ok(join_summaries(summaries).0)
+    Ok(summaries)
 }

@@ -15,6 +15,7 @@ use crate::{
     config::Installation,
     process::{Helper, Owner, launch::Program},
     step_context::{StepError, process_error},
+    step_summary::StepSummary,
     steps::support::account::site_program,
 };
 
@@ -28,7 +29,7 @@ pub(in crate::steps) struct HookCommand<'a> {
 }
 
 pub(in crate::steps) struct HookSuccess {
-    pub(in crate::steps) summary: String,
+    pub(in crate::steps) summary: StepSummary,
     /// Its lines that begin with `warning:`.
     pub(in crate::steps) warning: Option<String>,
 }
@@ -96,8 +97,10 @@ impl HookCommand<'_> {
 
         let warnings = outcome.output.lines().filter_map(|line| line.strip_prefix("warning:"));
         let warnings = Vec::from_iter(warnings.map(str::trim)).join("; ");
+        let summary = format!("`{name}` ended well after {elapsed}; it said: {output}");
+        let is_silent = outcome.output.trim().is_empty();
         Ok(HookSuccess {
-            summary: format!("`{name}` ended well after {elapsed}; it said: {output}"),
+            summary: if is_silent { StepSummary::routine(summary) } else { summary.into() },
             warning: (!warnings.is_empty()).then(|| truncate_foreign(&warnings).into_owned()),
         })
     }

@@ -13,15 +13,11 @@ use grayfin_types::{hooks::HookSubject, step::Step};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    step_context::{Context, Key, StepError, StepSummary},
+    step_context::{Context, Key, StepError},
+    step_summary::StepSummary,
     steps::support::{
-        account::script_account,
-        common::{is_worker_role, join_summaries},
-        hook_command::HookCommand,
-        host::HostSteps,
-        memory::is_before_first_stop,
-        queries::describe_cut_off,
-        records::DOWN,
+        account::script_account, common::is_worker_role, hook_command::HookCommand,
+        host::HostSteps, memory::is_before_first_stop, queries::describe_cut_off, records::DOWN,
         traffic::HookSite,
     },
 };
@@ -51,9 +47,9 @@ pub(in crate::steps) fn is_out_of_service(ctx: &Context) -> Result<bool, StepErr
 pub(in crate::steps) async fn take_out_of_service(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     if is_out_of_service(ctx)? {
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
 
     let hooks = &ctx.installation().hooks;
@@ -78,16 +74,16 @@ pub(in crate::steps) async fn take_out_of_service(
 pub(in crate::steps) async fn close_connections(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let arguments = &ctx.installation().hooks.after_drain;
     if arguments.is_empty()
         || ctx.captured(&DOWN)?.is_some() && !is_before_first_stop(host, ctx).await?
     {
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
     // Such a query may end before the stop, without its client.
     let cut_off = describe_cut_off(host, ctx).await?;
-    Ok(join_summaries([run_hook(host, ctx, "after_drain", arguments, "").await?, cut_off]).0)
+    Ok(run_hook(host, ctx, "after_drain", arguments, "").await?.and(cut_off))
 }
 
 /// A failed host serves nobody if it was out of the load balancer before this lock, or if no node
@@ -104,7 +100,7 @@ async fn is_serving(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> 
 pub(in crate::steps) async fn put_into_service(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     run_hook(host, ctx, "after_join", &ctx.installation().hooks.after_join, "upgraded").await
 }
 
@@ -128,11 +124,7 @@ pub(in crate::steps) async fn return_to_service(
     if !admit.is_empty() {
         ctx.with_deadline(host.traffic.undo(site(ctx), ctx.input().token)).await??;
     }
-    Ok(if hook_summary.is_empty() {
-        summary
-    } else {
-        format!("{}; {hook_summary}", summary.0).into()
-    })
+    Ok(summary.and(hook_summary))
 }
 
 /// Runs a hook to completion; does nothing for an empty command.
@@ -142,9 +134,9 @@ async fn run_hook(
     name: &str,
     arguments: &[String],
     outcome: &str,
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     if arguments.is_empty() {
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
 
     let subject = subject(ctx);

@@ -12,7 +12,8 @@ use crate::{
     packages::StagedPackage,
     probe::node_control::{LocalNode, NodeControl},
     process::{Helper, Scope, launch::Launcher},
-    step_context::{Context, Poller, StepError, StepSummary},
+    step_context::{Context, Poller, StepError},
+    step_summary::StepSummary,
     steps::support::{
         common::{package_error, stage_dir},
         records::DOWN,

@@ -19,10 +19,11 @@ use grayfin_types::{
 
 use crate::{
     step_context::{Context, Key, Poller, StepError},
+    step_summary::StepSummary,
     steps::{
         legacy,
         support::{
-            common::{join_summaries, with_remedy},
+            common::with_remedy,
             failed_nodes::confirm_down_nodes,
             host::HostSteps,
             inheritance::unfinished_join,
@@ -287,7 +288,7 @@ pub(in crate::steps) fn describe_losses(ctx: &Context) -> Result<String, StepErr
             describe(&others)
         ));
     }
-    Ok(join_summaries(summaries).0)
+    Ok(StepSummary::from_iter(summaries).to_string())
 }
 
 /// What must be there again after the start. One-off jobs were awaited or named.

@@ -11,7 +11,8 @@ use grayfin_types::{
 use tokio::time::Instant;
 
 use crate::{
-    step_context::{Context, PERMIT_FRESH_MAX, StepError, StepSummary, StopPermit},
+    step_context::{Context, PERMIT_FRESH_MAX, StepError, StopPermit},
+    step_summary::StepSummary,
     steps::support::{
         config_drift::ensure_no_drift,
         host::HostSteps,

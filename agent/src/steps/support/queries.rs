@@ -13,8 +13,9 @@ use grayfin_types::{
 use crate::{
     probe::RunningQuery,
     step_context::{Context, StepError},
+    step_summary::StepSummary,
     steps::support::{
-        common::{format_aliases, is_worker_role, join_summaries},
+        common::{format_aliases, is_worker_role},
         host::HostSteps,
         memory::{is_before_first_stop, job_wait_limit},
     },
@@ -61,7 +62,7 @@ pub(in crate::steps) async fn wait_for_queries(
         let nodes = format_aliases(&initial.unread);
         summaries.push(format!("the queries on {nodes} are not judged: their list cannot be read"));
     }
-    Ok(join_summaries(summaries).0)
+    Ok(StepSummary::from_iter(summaries).to_string())
 }
 
 /// Names the users whose queries the stop is about to end.

@@ -15,6 +15,7 @@ use crate::{
         self, BINARY, Error, StagedPackage, adjacent_dir, obstacles::Obstacle, preview::FileChanges,
     },
     step_context::{Context, StepError},
+    step_summary::StepSummary,
     steps::support::{
         common::{backup_error, cancellable_control, file_error, package_error, stage_dir},
         host::HostSteps,
@@ -60,7 +61,7 @@ pub(in crate::steps) const OLD_PREFIX: &str = ".grayfin-old-";
 /// What an upgrade would do.
 #[derive(Debug)]
 pub(in crate::steps) struct DryRun {
-    pub(in crate::steps) summary: String,
+    pub(in crate::steps) summary: StepSummary,
     pub(in crate::steps) changes: FileChanges,
     /// The optional files that it could not install.
     pub(in crate::steps) skipped: Vec<(PathBuf, Obstacle)>,
@@ -88,15 +89,16 @@ pub(in crate::steps) fn dry_run_native(
         return Err(StepError::new(Code::PluginMismatch, obstacle.describe(file)));
     }
 
-    let mut text = format!("{} operations; {}", diff.operations.len(), diff.notes.summary());
+    let operations = StepSummary::routine(format!("{} operations", diff.operations.len()));
+    let mut summary = operations.and(diff.notes.summary());
     if !staged.plugin_dirs.is_empty() {
-        text.push_str(&format!("; from plugin archives: {}", staged.plugin_dirs.join(", ")));
+        summary.push(format!("from plugin archives: {}", staged.plugin_dirs.join(", ")));
     }
     let changes = FileChanges {
         installed: installed_files(staged, &diff.notes.kept),
         retired: diff.notes.retired.iter().filter_map(|it| decode_path(it)).collect(),
     };
-    Ok(DryRun { summary: text, changes, skipped: diff.skipped })
+    Ok(DryRun { summary, changes, skipped: diff.skipped })
 }
 
 pub(in crate::steps) fn old_tree(ctx: &Context) -> PathBuf {
@@ -176,7 +178,7 @@ pub(in crate::steps) fn dry_run_script(
 ) -> Result<DryRun, StepError> {
     ensure_script_usable(ctx)?;
     Ok(DryRun {
-        summary: "the site's script will replace the software".to_owned(),
+        summary: "the site's script will replace the software".into(),
         // The script removes nothing.
         changes: FileChanges { installed: installed_files(staged, &[]), ..FileChanges::default() },
         skipped: Vec::new(),

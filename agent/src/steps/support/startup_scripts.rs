@@ -10,11 +10,8 @@ use crate::{
     host::logs::scripts::{ScriptRun, ScriptState},
     probe::node_control::LocalNode,
     step_context::{Context, Key, Poller, StepError},
-    steps::support::{
-        common::{is_worker_role, join_summaries},
-        host::HostSteps,
-        start_logs::log_marks,
-    },
+    step_summary::StepSummary,
+    steps::support::{common::is_worker_role, host::HostSteps, start_logs::log_marks},
 };
 
 /// `postStart.dos` may run for ever, so its end is awaited only for this long.
@@ -89,7 +86,7 @@ pub(in crate::steps) async fn judge_scripts(
     if ctx.read_journal(ctx.step(), &WARNINGS)?.pop().unwrap_or_default() != warnings {
         ctx.append_journal(&WARNINGS, &warnings)?;
     }
-    Ok(ScriptVerdict::Accepted(join_summaries([text, warnings.join("; ")]).0))
+    Ok(ScriptVerdict::Accepted(StepSummary::from_iter([text, warnings.join("; ")]).to_string()))
 }
 
 async fn read_findings(host: &HostSteps, ctx: &Context) -> Result<ScriptFindings, StepError> {

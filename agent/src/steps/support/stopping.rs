@@ -16,6 +16,7 @@ use crate::{
     probe::node_control::LocalNode,
     process,
     step_context::{Context, Key, StepError, StopPermit, process_error},
+    step_summary::StepSummary,
     steps::support::{
         common::fail_point,
         host::HostSteps,
@@ -97,9 +98,9 @@ pub(in crate::steps) async fn stop_nodes(
     host: &HostSteps,
     ctx: &Context,
     nodes: &[LocalNode],
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     if nodes.is_empty() {
-        return Ok(String::new());
+        return Ok(StepSummary::default());
     }
     // Check again before the first stop: after a crash, the host agent resumes here, and the
     // result of step `guard` may be stale.
@@ -133,7 +134,7 @@ pub(in crate::steps) async fn record_stop_intent(
 pub(in crate::steps) async fn wait_for_exit(
     ctx: &Context,
     nodes: &[LocalNode],
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let result = wait_or_kill(ctx, &stop_targets(nodes)).await;
     if result.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
         record_stop_timeout(ctx, nodes)?;
@@ -206,7 +207,7 @@ pub(in crate::steps) fn signal_all(processes: &[StopTarget]) -> Result<(), StepE
 pub(in crate::steps) async fn wait_or_kill(
     ctx: &Context,
     processes: &[StopTarget],
-) -> Result<String, StepError> {
+) -> Result<StepSummary, StepError> {
     let started_at = ctx.now();
     let policy = &ctx.plan().policy;
     // Nodes that are known not to exit, and that an operator allowed by name to be killed.
@@ -221,7 +222,10 @@ pub(in crate::steps) async fn wait_or_kill(
     let survivors = wait_for_targets(ctx, processes, timeout).await?;
     if survivors.is_empty() {
         let elapsed = format_duration(millis(ctx.now().duration_since(started_at)));
-        return Ok(format!("{} ended after {elapsed}", target_names(processes)));
+        return Ok(StepSummary::routine(format!(
+            "{} ended after {elapsed}",
+            target_names(processes)
+        )));
     }
 
     let protected: Vec<StopTarget> = survivors
@@ -239,7 +243,7 @@ pub(in crate::steps) async fn wait_or_kill(
         return Err(StepError::new(Code::StopFailed, text));
     }
 
-    kill_survivors(ctx, &survivors).await
+    kill_survivors(ctx, &survivors).await.map(StepSummary::from)
 }
 
 /// Sends SIGKILL to the processes that have outlived SIGTERM, and waits for them to exit.
@@ -465,6 +469,6 @@ mod tests {
         signal_all(&nodes).unwrap();
         let (ended, ()) = tokio::join!(wait_or_kill(&ctx, &nodes), writes_out);
         let ended = ended.unwrap();
-        assert!(ended.starts_with("node43 ended after 5m"), "{ended}");
+        assert!(ended.to_string().starts_with("node43 ended after 5m"), "{ended}");
     }
 }

@@ -303,7 +303,7 @@ impl TrafficHooks {
         let HookSuccess { summary, warning } =
             command.run(&self.helper(site), &program, installation.hooks.limit).await?;
         slot.store_or_remember(site, Record { warning, ..slot.record() }, hook.final_state());
-        Ok(summary)
+        Ok(summary.to_string())
     }
 }
 

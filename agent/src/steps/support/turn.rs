@@ -5,7 +5,8 @@ use grayfin_types::{Code, NodeAlias, reason::Observed, step::Step};
 use serde_json::Value;
 
 use crate::{
-    step_context::{Context, Poller, StepError, StepSummary},
+    step_context::{Context, Poller, StepError},
+    step_summary::StepSummary,
     steps::support::{
         host::HostSteps,
         permit::{acquire_permit, all_nodes},

@@ -16,12 +16,13 @@ use crate::{
     host::state_dirs::BackupSource,
     packages::{Error, StagedPackage},
     process::installation::InstallationProcess,
-    step_context::{Context, Key, StepError, StepSummary},
+    step_context::{Context, Key, StepError},
+    step_summary::StepSummary,
     steps::{
         support::{
             common::{
-                cancellable_control, fail_point, file_error, installation_processes,
-                join_summaries, package_error, stage_dir,
+                cancellable_control, fail_point, file_error, installation_processes, package_error,
+                stage_dir,
             },
             copying::{back_up_again, changed_metadata, open_manifest},
             edited_files::{changed_kept_files, describe_edits, kept_paths, record_kept_files},
@@ -116,11 +117,7 @@ impl HostStep for UpgradeStep {
             }
             UpgradeMode::Script => run_script(host, ctx).await?,
         };
-        Ok(if backup_summary.is_empty() {
-            summary
-        } else {
-            format!("{backup_summary}; {}", summary.0).into()
-        })
+        Ok(backup_summary.and(summary))
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -138,7 +135,7 @@ impl HostStep for UpgradeStep {
 
             match check_installed(&host, ctx, &staged, &skipped_paths)? {
                 InstallCheck::Matches(summary) => {
-                    Ok(join_summaries([summary, describe_edits(&host, ctx)?]))
+                    Ok(StepSummary::routine(summary).and(describe_edits(&host, ctx)?))
                 }
                 InstallCheck::Differs(why) => {
                     let message = format!("{why}{}", script::output_excerpt(ctx));
@@ -455,7 +452,7 @@ fn run_native(
         ctx.check_cancelled().is_ok()
     })
     .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?;
-    Ok(format!("{total} operations done; {}", list.notes.summary()).into())
+    Ok(StepSummary::routine(format!("{total} operations done")).and(list.notes.summary()))
 }
 
 fn native_notes(host: &HostSteps, ctx: &Context) -> Result<DiffNotes, StepError> {

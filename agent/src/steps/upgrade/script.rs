@@ -28,7 +28,8 @@ use crate::{
     },
     packages::{self, BINARY, StagedPackage},
     process::{Error as ProcessError, launch::Program},
-    step_context::{Context, Key, StepError, StepSummary, process_error},
+    step_context::{Context, Key, StepError, process_error},
+    step_summary::StepSummary,
     steps::{
         support::{
             account::{script_account, site_program},
@@ -118,7 +119,7 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
         restore_kept_files(&owned_host, ctx)
     })
     .await?;
-    Ok("the upgrade script ended well".into())
+    Ok(StepSummary::routine("the upgrade script ended well"))
 }
 
 /// The script overwrites the site's edits, so they are copied back from the backup.

@@ -29,7 +29,8 @@ use grayfin_agent::{
         installation::server_processes,
         launch::{Launcher, Program},
     },
-    step_context::{Boxed, Canceller, Context, StepError, StepInput, StepSummary},
+    step_context::{Boxed, Canceller, Context, StepError, StepInput},
+    step_summary::StepSummary,
     steps::{Executor, HostSteps, Precheck},
     testing::{BESIDE_SERVER, FakeEnvironment, Fault, FaultyDisk, installation},
 };

@@ -8,7 +8,8 @@ use std::{
 
 use grayfin_agent::{
     config::Installation,
-    step_context::{Context, StepError, StepSummary},
+    step_context::{Context, StepError},
+    step_summary::StepSummary,
     steps::{Executor, Precheck},
 };
 use grayfin_types::{
@@ -189,7 +190,7 @@ impl Host {
             }
         }
         ctx.report_progress(1, 1, "steps");
-        Ok(StepSummary(format!("{step} done")))
+        Ok(StepSummary::from(format!("{step} done")))
     }
 
     fn undo_step(&self, step: Step, ctx: &Context) {
@@ -279,7 +280,7 @@ impl Executor for Host {
             _ if step.is_past_first_start() && !self.all_run(&ctx.plan().target.to_string()) => {
                 wrong("not all run the new version")
             }
-            _ => Ok(StepSummary(format!("{step} verified"))),
+            _ => Ok(StepSummary::from(format!("{step} verified"))),
         }
     }
 
@@ -290,7 +291,7 @@ impl Executor for Host {
             return Err(StepError::new(Code::ProcessAppeared, "something runs"));
         }
         self.undo_step(step, ctx);
-        Ok(StepSummary(format!("{step} undone")))
+        Ok(StepSummary::from(format!("{step} undone")))
     }
 
     async fn clean_up(&self, ctx: &Context) -> Result<StepSummary, StepError> {

@@ -227,32 +227,6 @@ fn a_remark_about_a_node_hides_no_other() {
 }
 
 #[test]
-fn a_warning_among_routine_details_stays_whole() {
-    let events = include_str!("logs/good.jsonl")
-        .lines()
-        .map(|it| serde_json::from_str::<Event>(it).unwrap());
-    let mut reports = events.filter_map(|it| {
-        if let EventBody::Reported { report } = it.body { Some(report) } else { None }
-    });
-    let finished = reports.find(|it| matches!(it.kind, ReportKind::Finished { .. })).unwrap();
-
-    for warning in [
-        "`node1` has flushed, but not everything: no right",
-        "node1 ended with SIGKILL, as the plan allows",
-        "the stop has cut off the queries of «quant» (node1)",
-        "edits that are replaced: modules/ta.dos",
-        "`drain` ended well after 2 s; it said: «warning: »»; down: lb2; 3 files verified; 再试»",
-        "something that a newer host agent reports",
-    ] {
-        let detail =
-            format!("`node2` has flushed; {warning}; node2 ended after 1m 05s; down: `node2`");
-        let report = Report { detail, ..finished.clone() };
-        let lines = short_log(&timeline(vec![(0, EventBody::Reported { report })]));
-        assert!(lines[0].ends_with(&format!(" s ({warning})")), "{lines:?}");
-    }
-}
-
-#[test]
 fn routine_waits_fit_one_line_until_they_halt_the_rollout() {
     let chunk = "chunk 03e529f4-92ad-25f8-0402-71b065dc8e55 is RECOVERING at version 15";
     let reasons = vec![

@@ -1,7 +1,5 @@
 //! The texts of the short log. Routine details are left to `--verbose`; all else stays whole.
 
-use std::sync::LazyLock;
-
 use grayfin_coordinator_core::status_view::describe_waits;
 use grayfin_types::{
     Code,
@@ -10,7 +8,6 @@ use grayfin_types::{
     proofs::EvidenceKind,
     status_view::Wait,
 };
-use regex::Regex;
 use unicode_width::UnicodeWidthStr;
 
 use crate::event_text::describe_event;
@@ -31,14 +28,6 @@ const RESTART_WAITS: [Code; 7] = [
     Code::AwaitsAdmission,
     Code::Soaking,
 ];
-
-/// Matches a routine detail at the start of a summary, with the separator after it.
-static ROUTINE_DETAIL: LazyLock<Regex> = LazyLock::new(|| {
-    let lines = include_str!("routine_details.txt").lines();
-    let patterns = Vec::from_iter(lines.filter(|it| !it.is_empty() && !it.starts_with('#')));
-    let any_pattern = patterns.join("|").replace("AMOUNT", "[0-9][0-9.hm]* [0-9A-Za-z]+");
-    Regex::new(&format!("^({any_pattern})(; |$)")).expect("the tests compile these patterns")
-});
 
 /// Describes an event without its routine details.
 pub(super) fn describe_briefly(event: &Event) -> String {
@@ -64,30 +53,11 @@ pub(super) fn describe_briefly(event: &Event) -> String {
             .take_if(|it| matches!(it.kind, EvidenceKind::Level | EvidenceKind::Tutorial));
     }
     if let EventBody::Reported { report } = &mut brief.body
-        && matches!(report.kind, ReportKind::Finished { .. })
-        && !report.undo
+        && let ReportKind::Finished { brief: Some(summary), .. } = &report.kind
     {
-        report.detail = without_routine_details(&report.detail);
+        report.detail.clone_from(summary);
     }
     describe_event(&brief)
-}
-
-fn without_routine_details(summary: &str) -> String {
-    let mut remarks = String::new();
-    let mut rest = summary;
-    while let Some(part) = rest.split_inclusive("; ").next() {
-        // Inside a quotation, a closing mark is doubled.
-        let marks = remarks.replace("»»", "");
-        let is_quoted = marks.rfind('«') > marks.rfind('»');
-
-        if let Some(detail) = ROUTINE_DETAIL.find(rest).filter(|_| !is_quoted) {
-            rest = rest.split_at(detail.end()).1;
-        } else {
-            remarks.push_str(part);
-            rest = rest.split_at(part.len()).1;
-        }
-    }
-    remarks.trim_end_matches("; ").to_owned()
 }
 
 /// Builds a line about waits. While it is too long, routine waits shrink, the last one first: to the

@@ -474,5 +474,5 @@ fn failure(step: Step) -> StepFailure {
 }
 
 const fn success() -> StepSuccess {
-    StepSuccess { detail: String::new(), took_ms: 1 }
+    StepSuccess { detail: String::new(), brief: None, took_ms: 1 }
 }

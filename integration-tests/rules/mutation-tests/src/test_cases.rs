@@ -76,7 +76,7 @@ pub const JUDGED: &[MutationCase] = &[
         "s4-guard-once",
         "grayfin-agent/it",
         "steps::a_guard_that_refuses_half_way_spares_the_controller",
-        "on an `Ok` value: StepSummary(\"no process of the installation runs\")",
+        "on an `Ok` value: StepSummary([Detail { text: \"no process of the installation runs",
     ),
     mutation_case(
         "s4-stays-down",

@@ -422,7 +422,7 @@ impl World {
         let Some(call) = self.agents[h].call.take() else { return };
         let step = call.step;
         let failed = |(code, message)| StepFailure { step, code, message };
-        let success = StepSuccess { detail: "done".to_owned(), took_ms: 1 };
+        let success = StepSuccess { detail: "done".to_owned(), brief: None, took_ms: 1 };
         let agent = &mut self.agents[h];
         match call.what {
             CallKind::Check => {

@@ -22,6 +22,7 @@ use crate::{
         obstacles::{InstalledTree, Obstacle, is_optional, metadata_if_exists},
     },
     process::installation::OWN_PREFIX,
+    step_summary::StepSummary,
     steps::support::replacement::operations::{Operation, UpgradePaths, retire_operation},
 };
 
@@ -54,30 +55,29 @@ pub(in crate::steps) struct DiffNotes {
 }
 
 impl DiffNotes {
-    /// A human-readable line.
-    pub(in crate::steps) fn summary(&self) -> String {
-        let mut text = format!("{} files unchanged", self.unchanged);
-        for (label, files) in [
-            ("kept because of a link, a mount or an immutable flag", &self.kept),
-            ("retired because only the old package has them", &self.retired),
-            ("left alone although the new package does not have them", &self.unknown),
-        ] {
+    pub(in crate::steps) fn summary(&self) -> StepSummary {
+        let list = |label: &str, files: &[String]| {
             if files.is_empty() {
-                continue;
+                return String::new();
             }
             let examples: Vec<&str> = files.iter().take(SHOWN_MAX).map(String::as_str).collect();
             let ellipsis = if files.len() > SHOWN_MAX { ", …" } else { "" };
-            text.push_str(&format!(
-                "; {} {label} ({}{ellipsis})",
-                files.len(),
-                examples.join(", ")
-            ));
-        }
+            format!("{} {label} ({}{ellipsis})", files.len(), examples.join(", "))
+        };
 
-        if !self.old_known {
-            text.push_str("; the old package is not there, so nothing was retired for its sake");
+        let mut summary = StepSummary::routine(format!("{} files unchanged", self.unchanged));
+        summary.push(list("kept because of a link, a mount or an immutable flag", &self.kept));
+        for (label, files) in [
+            ("retired because only the old package has them", &self.retired),
+            ("left alone although the new package does not have them", &self.unknown),
+        ] {
+            summary.push(StepSummary::routine(list(label, files)));
         }
-        text
+        if !self.old_known {
+            let text = "the old package is not there, so nothing was retired for its sake";
+            summary.push(StepSummary::routine(text));
+        }
+        summary
     }
 }
 

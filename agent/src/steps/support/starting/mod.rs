@@ -28,7 +28,8 @@ use crate::{
         LaunchSpec, ProcessSession, environment::Environment, installation, is_alive,
         launch::Program,
     },
-    step_context::{Context, Key, Poller, StepError, StepSummary, process_error},
+    step_context::{Context, Key, Poller, StepError, process_error},
+    step_summary::StepSummary,
     steps::support::{
         common::{format_aliases, installation_processes, installation_systemctl, is_worker_role},
         failed_nodes::skipped_by_undo,

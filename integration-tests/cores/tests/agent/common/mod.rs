@@ -47,7 +47,7 @@ pub(crate) fn failure(step: Step) -> StepFailure {
 }
 
 pub(crate) fn success() -> StepSuccess {
-    StepSuccess { detail: "fine".to_owned(), took_ms: 1 }
+    StepSuccess { detail: "fine".to_owned(), brief: None, took_ms: 1 }
 }
 
 /// Makes the first run of `step` fail.
