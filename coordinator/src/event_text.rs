@@ -135,7 +135,7 @@ pub(crate) fn describe_event(event: &Event) -> String {
             format!("{host}: lock released, fencing token {token}")
         }
         EventBody::Skipped { host, reason } => {
-            format!("{host}: left out, {}", crate::legacy::text::quote_skip_reason(reason))
+            format!("{host}: left out, {}", reason.describe())
         }
         EventBody::Operator { action, reason } if reason.is_empty() => {
             format!("{}: {action}", event.by)

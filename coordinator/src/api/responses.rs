@@ -373,7 +373,7 @@ pub(super) fn plan(response: &PlanResponse) -> v1::PlanRolloutResponse {
     v1::PlanRolloutResponse {
         outcome: outcome.into(),
         text: preflight.text,
-        checks: response.findings.iter().map(|it| check(it, &response.findings)).collect(),
+        checks: response.findings.iter().map(check).collect(),
         plan_hash: response.plan.as_ref().map(|plan| plan.hash.clone()).unwrap_or_default(),
         hosts: hosts.map(|it| it.host.to_string()).collect(),
         estimated_duration: preflight.time.and_then(|it| duration(it.ms)),
@@ -384,7 +384,7 @@ pub(super) fn plan(response: &PlanResponse) -> v1::PlanRolloutResponse {
     }
 }
 
-fn check(finding: &CheckReport, siblings: &[CheckReport]) -> v1::Check {
+fn check(finding: &CheckReport) -> v1::Check {
     let result = match finding.outcome() {
         CheckResult::Pass => v1::CheckResult::Pass,
         CheckResult::NotJudged => v1::CheckResult::NotJudged,

@@ -13,7 +13,6 @@ use grayfin_types::{
     caveats::Caveats,
     host::PendingSetting,
     known_problems::KnownRisk,
-    legacy::text::split_name_and_reason,
     memory::{ObjectList, describe_objects},
     pipelines::describe_unjudged,
     plan::{CanarySpec, FAILED_VERSION},
@@ -21,6 +20,7 @@ use grayfin_types::{
     rollout::{DataLoss, HostStatus, RolloutState, RolloutStatus, UnverifiedRows},
     scheduled_jobs::MissedRuns,
     status_view::StatusView,
+    text::Attribution,
     text::{format_bytes, format_count, format_duration, pluralize},
 };
 use maud::{Html, html};
@@ -232,9 +232,7 @@ fn test_row_waivers(rollout: &Rollout) -> Vec<Waiver> {
 /// The consent that the versions may run together: an operator's word, or a proof's first use.
 fn compatibility_waiver(rollout: &Rollout) -> Option<Waiver> {
     let evidence = rollout.plan.compatibility.evidence.as_ref()?;
-    if evidence.kind == EvidenceKind::Operator {
-        let (by, reason) =
-            split_name_and_reason(&evidence.source).unwrap_or((&rollout.by, &evidence.source));
+    if let Some(Attribution { by, reason }) = &evidence.operator {
         return Some(Waiver::new(WaiverKind::Compatibility, "", by, reason));
     }
     let is_new_proof = evidence.kind == EvidenceKind::Site && evidence.first;

@@ -11,6 +11,7 @@ use crate::{
     rollout::{CanaryStatus, RolloutState},
     status_view::CheckResult,
     temporary_settings::TemporarySetting,
+    text::{Attribution, quoted},
 };
 
 /// One event. `hash` covers the event as it is stored, with `hash` empty, and the hash of the one
@@ -87,6 +88,31 @@ const fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
+/// Why a host is left out of a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostSkip {
+    /// In words.
+    pub reason: String,
+    /// `None` if Grayfin has decided it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operator: Option<Attribution>,
+}
+
+impl HostSkip {
+    pub fn of_operator(operator: Attribution) -> Self {
+        Self {
+            reason: format!("{} (`{}`)", operator.reason, operator.by),
+            operator: Some(operator),
+        }
+    }
+
+    /// With the operator's own words quoted.
+    pub fn describe(&self) -> String {
+        let describe = |it: &Attribution| format!("{} (`{}`)", quoted(&it.reason), it.by);
+        self.operator.as_ref().map_or_else(|| self.reason.clone(), describe)
+    }
+}
+
 /// The payload of an [`Event`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "type")]
@@ -98,7 +124,7 @@ pub enum EventBody {
         /// For which host; none for the whole cluster.
         host: Option<HostId>,
         /// The finding of each check.
-        #[serde(deserialize_with = "crate::legacy::deserialize_findings")]
+        #[serde(deserialize_with = "CheckReport::deserialize_stored")]
         findings: Vec<CheckReport>,
     },
     /// Chunks that already differ from the replication factor (S7).
@@ -167,8 +193,8 @@ pub enum EventBody {
     /// A host was found on the target version and skipped, or skipped by an operator.
     Skipped {
         host: HostId,
-        /// Human-readable text.
-        reason: String,
+        #[serde(flatten, deserialize_with = "HostSkip::deserialize_stored")]
+        reason: HostSkip,
     },
     /// An operator did something.
     Operator {

@@ -665,7 +665,7 @@ impl PendingSetting {
         };
 
         let prefix =
-            if self.is_in_live_config() { format!("{}.", self.node) } else { String::new() };
+            if self.source_file == LIVE_CONFIG { format!("{}.", self.node) } else { String::new() };
         let line = quoted(&format!("{prefix}{}={running}", self.key));
         let place = &self.source_file;
         let remedy = format!("no file names it, so write {line} into {place}");

@@ -1,6 +1,7 @@
 //! Whether two versions are known to work side by side, and which DolphinDB features a cluster
 //! uses.
 
+use crate::text::Attribution;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,12 @@ pub struct Compatibility {
     /// Where the level comes from, step by step.
     pub why: String,
     /// Why hosts may differ while they are upgraded. Without it an operator has to accept the
-    /// risk. Documents of older coordinators have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// risk.
+    #[serde(
+        default,
+        deserialize_with = "Evidence::deserialize_stored",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub evidence: Option<Evidence>,
 }
 
@@ -30,18 +35,28 @@ pub struct Evidence {
     /// It is a cluster of this site, and nobody has relied on its proof before.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first: bool,
+    /// The operator who has accepted the risk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operator: Option<Attribution>,
+}
+
+impl Evidence {
+    /// Who has accepted the risk, and why.
+    pub(crate) fn describe_operator(&self) -> String {
+        self.operator.as_ref().map_or_else(|| self.source.clone(), Attribution::to_string)
+    }
 }
 
 impl std::fmt::Display for Evidence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { kind, source, first: _ } = self;
+        let Self { kind, source, first: _, operator: _ } = self;
         match kind {
             EvidenceKind::Patch => write!(f, "only the fourth number changes"),
             EvidenceKind::Level => write!(f, "the vendor supports them side by side, {source}"),
             EvidenceKind::Tutorial => write!(f, "as in the vendor's own tutorial, {source}"),
             EvidenceKind::Site => write!(f, "proven on {source}"),
             EvidenceKind::Operator => {
-                write!(f, "the risk was accepted by {}", crate::text::with_quoted_reason(source))
+                write!(f, "the risk was accepted by {}", self.describe_operator())
             }
         }
     }

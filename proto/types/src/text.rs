@@ -1,5 +1,9 @@
 //! Formats amounts and durations for people, and handles the text that they type.
 
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
 use std::time::Duration;
 
 use crate::FOREIGN_MAX;
@@ -27,10 +31,19 @@ pub fn quoted(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Quotes the reason in a stored `NAME: REASON`.
-pub fn with_quoted_reason(text: &str) -> String {
-    crate::legacy::text::split_name_and_reason(text)
-        .map_or_else(|| text.to_owned(), |(name, reason)| format!("{name}: {}", quoted(reason)))
+/// Who has decided something, and why.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attribution {
+    pub by: String,
+    /// As it was typed. It may be empty.
+    pub reason: String,
+}
+
+impl fmt::Display for Attribution {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { by, reason } = self;
+        if reason.is_empty() { f.write_str(by) } else { write!(f, "{by}: {}", quoted(reason)) }
+    }
 }
 
 /// Up to this length a time and its limit are both written in seconds: `6 of 16 s`.

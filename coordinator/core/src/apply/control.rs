@@ -3,10 +3,12 @@
 use grayfin_types::{
     Code, HostId, RolloutId, Token,
     events::EventBody,
+    events::HostSkip,
     host_sequence::SequenceState,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
     step::Step,
+    text::Attribution,
     vouch::Vouch,
     ways_out::repair_command,
 };
@@ -397,7 +399,10 @@ impl Applier<'_> {
             return refuse_up(id, &host);
         }
 
-        let reason = format!("{} (`{}`)", control.reason, control.by);
+        let reason = HostSkip::of_operator(Attribution {
+            by: control.by.clone(),
+            reason: control.reason.clone(),
+        });
         let cluster = rollout.cluster.clone();
         let read_only_reason = if is_untrusted(self.state, &host) {
             operator_actions::read_only_reason(self.state, &cluster, &host, Work::UnderLock)
@@ -412,7 +417,7 @@ impl Applier<'_> {
         &mut self,
         id: &RolloutId,
         host: &HostId,
-        reason: String,
+        reason: HostSkip,
         read_only_reason: Option<Reason>,
     ) -> Response {
         let rollout = self.state.rollouts.get_mut(id);
@@ -455,7 +460,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    fn mark_skipped(&mut self, id: &RolloutId, host: &HostId, reason: String) {
+    fn mark_skipped(&mut self, id: &RolloutId, host: &HostId, reason: HostSkip) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
         let cluster = rollout.cluster.clone();
         let has_failed_staging =

@@ -6,6 +6,7 @@ use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, Token,
     cluster::{BaselineRef, UnsettledChunk},
     events::EventBody,
+    events::SkipReason,
     host::PendingSetting,
     host_sequence::{Report, ReportKind, SequenceState, node_state},
     plan::{CanarySpec, HostPlan, Plan},
@@ -257,7 +258,8 @@ impl Applier<'_> {
             // Drop the inherited baseline: the load has changed, so the old nodes need a new one.
             rollout.probes_before.clear();
         }
-        let body = EventBody::Skipped { host: host.clone(), reason: why.to_owned() };
+        let reason = SkipReason { reason: why.to_owned(), operator: None };
+        let body = EventBody::Skipped { host: host.clone(), reason };
         self.emit(id, "coordinator", body);
         Response::Done
     }

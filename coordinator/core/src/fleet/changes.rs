@@ -6,6 +6,7 @@ use grayfin_types::{
     fleet::{ActionRecord, ClusterState, FleetConfig},
     reason::{Observed, Reason},
     rollout::RolloutState,
+    text::Attribution,
     windows::{CalendarFacts, Freeze, Selector},
 };
 
@@ -348,9 +349,8 @@ impl Applier<'_> {
         member.state = ClusterState::Skipped;
         member.found.blocked = false;
         member.found.reason = None;
-        let suffix =
-            if request.reason.is_empty() { String::new() } else { format!(": {}", request.reason) };
-        member.skipped = Some(format!("{}{suffix}", request.by));
+        member.skipped =
+            Some(Attribution { by: request.by.clone(), reason: request.reason.clone() });
         Response::Done
     }
 

@@ -12,7 +12,7 @@ use grayfin_types::{
     plan::CanarySpec,
     reason::Reason,
     rollout::HostPhase,
-    text::{format_time_progress, pluralize, with_quoted_reason},
+    text::{format_time_progress, pluralize},
 };
 
 use crate::{
@@ -386,7 +386,7 @@ impl FleetRolloutView<'_> {
         let text = if member.state == ClusterState::Skipped
             && let Some(who) = &member.skipped
         {
-            format!("left out by {}", with_quoted_reason(who))
+            format!("left out by {who}")
         } else if member.state == ClusterState::Soaking
             && let Some(why) = self.why_unchecked(cluster)
         {

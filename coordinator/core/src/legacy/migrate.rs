@@ -10,6 +10,7 @@ use grayfin_types::{
     reason::{Reason, Responsible},
     rollout::RolloutState,
     temporary_settings::{TemporarySetting, merge_changes},
+    text::Attribution,
     ways_out::{halt_remedy, repair_command},
 };
 use serde::Deserialize;
@@ -76,6 +77,7 @@ struct Debt {
 /// Needed up to format 18.
 pub fn migrate(mut stored: Value) -> serde_json::Result<State> {
     let debts = take_debts(&mut stored)?;
+    stored.get_mut("fleet").into_iter().try_for_each(parse_skips)?;
     let former = FormerState::deserialize(&stored)?;
     let mut state = State::deserialize(stored)?;
 
@@ -121,6 +123,22 @@ fn take_debts(stored: &mut Value) -> serde_json::Result<Vec<Debt>> {
         return Ok(Vec::new());
     };
     Vec::deserialize(std::mem::replace(debts, Value::Object(serde_json::Map::new())))
+}
+
+/// Up to format 18 a cluster that was left out of a fleet rollout had `NAME: REASON`.
+fn parse_skips(stored: &mut Value) -> serde_json::Result<()> {
+    let members = stored.get_mut("members").and_then(Value::as_object_mut);
+    let members = members.into_iter().flat_map(|it| it.values_mut());
+    for skipped in members.filter_map(|it| it.get_mut("skipped")) {
+        if let Some(text) = skipped.as_str() {
+            *skipped = serde_json::to_value(Attribution::parse_stored(text))?;
+        }
+    }
+    match stored {
+        Value::Object(fields) => fields.values_mut().try_for_each(parse_skips),
+        Value::Array(items) => items.iter_mut().try_for_each(parse_skips),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),
+    }
 }
 
 /// Every host agent restores its own controller.

@@ -12,6 +12,7 @@ use grayfin_types::{
         ActionRecord, ClusterState, FleetConfig, FleetRolloutState, RolloutOptions, Strategy, Wave,
     },
     reason::Reason,
+    text::Attribution,
     windows::{CalendarFacts, Freeze, Selector},
 };
 use serde::{Deserialize, Serialize};
@@ -187,7 +188,7 @@ pub struct FleetRolloutMember {
     pub took_ms: Option<u64>,
     /// Who skipped it, and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub skipped: Option<String>,
+    pub skipped: Option<Attribution>,
     /// It lasts until the cluster's next rollout begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consent: Option<FailureConsent>,

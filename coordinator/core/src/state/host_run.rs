@@ -23,6 +23,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     Code, HostId, Token,
+    events::SkipReason,
     host::Processes,
     host_sequence::{LeaveDownStatus, Report, SequenceState},
     rollout::{HostPhase, LossAcknowledgement},
@@ -60,8 +61,8 @@ pub enum CloseAs {
     Done,
     /// An operator skipped the host.
     Skipped {
-        /// The operator's reason.
-        reason: String,
+        #[serde(flatten, deserialize_with = "SkipReason::deserialize_stored")]
+        reason: SkipReason,
     },
     /// The rollout is aborted.
     Aborted,
@@ -488,7 +489,7 @@ impl HostRun {
     }
 
     /// Records that the host's lock is closed. Returns the operator's reason for a skipped host.
-    pub fn on_released(&mut self, at_ms: u64) -> Option<String> {
+    pub fn on_released(&mut self, at_ms: u64) -> Option<SkipReason> {
         let was_up = self.sequence == Some(SequenceState::Up);
         self.sequence = Some(SequenceState::Closed);
         self.disturbed = false;

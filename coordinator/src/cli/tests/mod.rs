@@ -14,6 +14,7 @@ use grayfin_types::{
     host_sequence::SequenceState,
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, HostPhase, HostStatus, RolloutState, RolloutStatus},
+    status_view::ActionKind,
     status_view::{
         Estimate, HostGroup, HostSummary, OperatorAction, Progress, RolloutHealth, StatusView, Wait,
     },
@@ -212,7 +213,7 @@ fn waiting() -> RolloutStatus {
             text: "Waiting for a stable DolphinDB leader: 6 of 16 s".to_owned(),
             progress: Some(Progress { done: 6_000, total: 16_000, unit: "ms".to_owned() }),
             responsible: Responsible::Automatic,
-            remedy: "it catches up automatically".to_owned(),
+            remedy: "it catches up automatically".into(),
         });
     })
 }
@@ -220,6 +221,7 @@ fn waiting() -> RolloutStatus {
 /// The second host did not start with the new version.
 fn halted() -> RolloutStatus {
     let action = |command: &str, effect: &str| OperatorAction {
+        kind: ActionKind::Retry,
         command: command.to_owned(),
         effect: effect.to_owned(),
     };
@@ -239,7 +241,7 @@ fn halted() -> RolloutStatus {
             responsible: Responsible::You,
             remedy: "fix the cause, then `grayfin rollout retry 4f1c`; if that does not help, see \
                      `grayfin explain 4f1c`"
-                .to_owned(),
+                .into(),
         });
         now.actions = vec![
             action("grayfin rollout retry 4f1c", "try db3 again from where it failed"),

@@ -3,6 +3,7 @@
 use grayfin_language::Language;
 use grayfin_types::{
     rollout::RolloutStatus,
+    status_view::ActionKind,
     status_view::{HostGroup, OperatorAction, RolloutHealth},
 };
 use unicode_width::UnicodeWidthStr;
@@ -71,11 +72,12 @@ fn a_leader_without_a_row_is_named_and_nobody_is_told_to_watch_who_watches() {
     let now = many.situation.as_mut().unwrap();
     (now.leader, now.hosts[99].leads) = (Some("ctl1".to_owned()), true);
     now.rollout_health = RolloutHealth::NeedsOperator;
-    let action = |command: &str| OperatorAction {
+    let action = |kind, command: &str| OperatorAction {
+        kind,
         command: format!("grayfin rollout {command} 4f1c"),
         effect: "do it".to_owned(),
     };
-    now.actions = vec![action("watch"), action("pause")];
+    now.actions = vec![action(ActionKind::Watch, "watch"), action(ActionKind::Pause, "pause")];
     let text = draw_rollout(&many, StatusLayout { hosts_max: 5, ..live(60) }).render(false);
     assert_screen("rollouts-leader_without_a_row", &text);
     assert!(text.contains("rollout pause") && !text.contains("rollout watch"), "{text}");

@@ -13,7 +13,6 @@ use crate::{
     DdbVersion,
     known_problems::release_notes,
     proofs::{Compatibility, Evidence, EvidenceKind},
-    text::with_quoted_reason,
 };
 
 /// What to do where a cluster cannot be upgraded host by host.
@@ -51,8 +50,9 @@ const STEPS_MAX: u16 = 64;
 /// evidence for a rolling upgrade.
 pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
     let published = published_compatibility(from, to);
-    let cite =
-        |kind, source: &str| Some(Evidence { kind, source: source.to_owned(), first: false });
+    let cite = |kind, source: &str| {
+        Some(Evidence { kind, source: source.to_owned(), first: false, operator: None })
+    };
     let tutorial = release_notes().find_release(to.release()).and_then(|it| it.tutorial.as_ref());
     let tutorial = tutorial.filter(|it| it.from.release() == from.release());
 
@@ -157,8 +157,8 @@ pub fn describe_compatibility(compatibility: &Compatibility) -> String {
         Some(Evidence { kind: EvidenceKind::Site, source, .. }) => {
             format!("proven on {source}, a cluster of yours; {level_text}")
         }
-        Some(Evidence { kind: EvidenceKind::Operator, source, .. }) => {
-            format!("{level_text}; accepted by {}", with_quoted_reason(source))
+        Some(evidence @ Evidence { kind: EvidenceKind::Operator, .. }) => {
+            format!("{level_text}; accepted by {}", evidence.describe_operator())
         }
         Some(Evidence { kind: EvidenceKind::Patch | EvidenceKind::Level, .. }) | None => level_text,
     }

@@ -1,16 +1,15 @@
 //! What exists only for stored documents of older builds. `docs/develop/adding.md` explains the marks.
 
-pub mod text;
-
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
     CheckName,
-    host::{LIVE_CONFIG, PendingSetting},
+    events::HostSkip,
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
-    proofs::EvidenceKind,
+    proofs::{Evidence, EvidenceKind},
     reason::{CheckReport, Observed},
     temporary_settings::TemporarySetting,
+    text::Attribution,
 };
 
 /// An order from older coordinators: one host agent changed a setting on every controller, or
@@ -61,56 +60,86 @@ impl Plan {
     /// Needed up to format 12.
     pub(crate) fn inferred_options(&self) -> RequestedOptions {
         let evidence = self.compatibility.evidence.as_ref();
-        let waiver = evidence.filter(|it| it.kind == EvidenceKind::Operator);
-        let waiver = waiver.and_then(|it| text::split_name_and_reason(&it.source));
+        let waiver = evidence.and_then(|it| it.operator.as_ref());
         RequestedOptions {
             mode: Some(self.mode).filter(|mode| *mode == UpgradeMode::Script),
             soak_ms: Some(self.policy.soak_ms).filter(|ms| *ms != Policy::default().soak_ms),
             recovery: Some(self.policy.recovery).filter(|it| *it == RecoveryPolicy::Refuse),
             allow_kill: self.policy.allow_kill,
-            accept_compat_risk: waiver.map(|(_, reason)| reason.to_owned()),
+            accept_compat_risk: waiver.map(|it| it.reason.clone()),
         }
     }
 }
 
-// These documents have a fact only inside a text. Rewording it takes a new format, with a field for
-// the fact.
-
-impl PendingSetting {
-    /// Whether it belongs in the cluster's live configuration, and not in a file.
+impl Attribution {
+    /// Splits a stored `NAME: REASON`, or `NAME` alone.
     ///
-    /// Needed up to format 15.
-    pub(crate) fn is_in_live_config(&self) -> bool {
-        self.source_file == LIVE_CONFIG
+    /// Needed up to format 18.
+    pub fn parse_stored(text: &str) -> Self {
+        let (by, reason) = text.split_once(": ").unwrap_or((text, ""));
+        Self { by: by.to_owned(), reason: reason.to_owned() }
     }
 }
 
-/// Reads the findings of an event. Earlier ones say only in a note that a check was skipped.
-///
-/// Needed up to format 18.
-pub(crate) fn deserialize_findings<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Vec<CheckReport>, D::Error> {
-    #[derive(Deserialize)]
-    struct Stored {
-        skipped: Option<bool>,
-        #[serde(flatten)]
-        report: CheckReport,
-    }
-    const CANARY_OFF: &str = "not judged: the canary is off";
-
-    let stored = Vec::<Stored>::deserialize(deserializer)?;
-    let is_canary_off = stored.iter().any(|it| it.report.note.as_deref() == Some(CANARY_OFF));
-    let complete = |Stored { skipped, mut report }| {
-        // Up to format 15 these two had no note of their own.
-        let needs_canary = matches!(report.gate, CheckName::Canary | CheckName::OldNodesServe);
-        if skipped.is_none() && needs_canary && is_canary_off {
-            report.note.get_or_insert_with(|| CANARY_OFF.to_owned());
+impl Evidence {
+    /// Earlier plans name the operator only in the source.
+    ///
+    /// Needed up to format 18.
+    pub(crate) fn deserialize_stored<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Self>, D::Error> {
+        let mut stored = Option::<Self>::deserialize(deserializer)?;
+        if let Some(evidence) = stored.as_mut().filter(|it| it.kind == EvidenceKind::Operator) {
+            evidence.operator.get_or_insert_with(|| Attribution::parse_stored(&evidence.source));
         }
-        report.skipped = skipped.unwrap_or_else(|| says_skipped(&report));
-        report
-    };
-    Ok(stored.into_iter().map(complete).collect())
+        Ok(stored)
+    }
+}
+
+impl HostSkip {
+    /// Earlier ones name the operator only in the text: ``REASON (`NAME`)``.
+    ///
+    /// Needed up to format 18.
+    pub fn deserialize_stored<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Self, D::Error> {
+        let Self { reason: text, operator } = Self::deserialize(deserializer)?;
+        let operator = operator.or_else(|| {
+            let (reason, by) = text.strip_suffix("`)")?.rsplit_once(" (`")?;
+            Some(Attribution { by: by.to_owned(), reason: reason.to_owned() })
+        });
+        Ok(Self { reason: text, operator })
+    }
+}
+
+impl CheckReport {
+    /// Reads the findings of an event. Earlier ones say only in a note that a check was skipped.
+    ///
+    /// Needed up to format 18.
+    pub(crate) fn deserialize_stored<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<Self>, D::Error> {
+        #[derive(Deserialize)]
+        struct Stored {
+            skipped: Option<bool>,
+            #[serde(flatten)]
+            report: CheckReport,
+        }
+        const CANARY_OFF: &str = "not judged: the canary is off";
+
+        let stored = Vec::<Stored>::deserialize(deserializer)?;
+        let is_canary_off = stored.iter().any(|it| it.report.note.as_deref() == Some(CANARY_OFF));
+        let complete = |Stored { skipped, mut report }| {
+            // Up to format 15 these two had no note of their own.
+            let needs_canary = matches!(report.gate, CheckName::Canary | CheckName::OldNodesServe);
+            if skipped.is_none() && needs_canary && is_canary_off {
+                report.note.get_or_insert_with(|| CANARY_OFF.to_owned());
+            }
+            report.skipped = skipped.unwrap_or_else(|| says_skipped(&report));
+            report
+        };
+        Ok(stored.into_iter().map(complete).collect())
+    }
 }
 
 fn says_skipped(report: &CheckReport) -> bool {

@@ -16,6 +16,7 @@ use grayfin_types::{
     plan::PlanRequest,
     proofs::{self, Compatibility, EvidenceKind},
     reason::{Observed, Reason},
+    text::Attribution,
 };
 
 use crate::gates::{GateInput, host_version};
@@ -58,6 +59,7 @@ pub(crate) fn with_accepted_risk(
         kind: EvidenceKind::Operator,
         source: format!("{}: {reason}", request.by),
         first: false,
+        operator: Some(Attribution { by: request.by.clone(), reason: reason.clone() }),
     });
     Compatibility { evidence: compatibility.evidence.or(acceptance), ..compatibility }
 }

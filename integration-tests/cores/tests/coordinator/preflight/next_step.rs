@@ -6,6 +6,7 @@ use grayfin_types::{
     events::EventBody,
     host::HostFacts,
     plan::{CanarySpec, PauseAfter, PlanRequest, StartTime},
+    reason::CheckReport,
     rollout::RolloutState,
     status_view::CheckResult,
     windows::Span,
@@ -44,6 +45,16 @@ fn one_command_has_every_missing_consent_and_keeps_the_precautions() {
             && !command.contains("--override"),
         "{command}"
     );
+
+    let preflight = world.plan(&request(CANARY)).preflight.unwrap();
+    assert_eq!(
+        serde_json::to_value(preflight.missing_consents).unwrap(),
+        serde_json::json!([
+            { "option": "--edited-files", "value": "keep", "needs_reason": false },
+            { "option": "--expect-back", "value": preflight.expect_back, "needs_reason": false },
+        ])
+    );
+
     assert_eq!(type_command(&mut world, &command, NEW), []);
     world.until_state(RolloutState::Paused);
 }
@@ -138,12 +149,25 @@ fn without_a_canary_no_probe_counts_as_passed_and_none_blocks() {
         let mut outcomes = Vec::new();
         for body in world.bodies() {
             let EventBody::Gates { findings, .. } = body else { continue };
-            for mut finding in findings.iter().filter(|it| it.gate.as_str() == check).cloned() {
-                outcomes.push(finding.outcome());
-                // As format 15 has stored it.
-                finding.note.take_if(|_| ["canary", "old-nodes-serve"].contains(&check));
+            for finding in findings.iter().filter(|it| it.gate.as_str() == check) {
                 outcomes.push(finding.outcome());
             }
+
+            // As format 15 has stored it.
+            let mut stored = serde_json::to_value(body).unwrap();
+            for finding in stored["findings"].as_array_mut().unwrap() {
+                let finding = finding.as_object_mut().unwrap();
+                finding.remove("skipped");
+                if finding["gate"] == "canary" || finding["gate"] == "old-nodes-serve" {
+                    finding.remove("note");
+                }
+            }
+            let EventBody::Gates { findings, .. } = serde_json::from_value(stored).unwrap() else {
+                panic!()
+            };
+            outcomes.extend(
+                findings.iter().filter(|it| it.gate.as_str() == check).map(CheckReport::outcome),
+            );
         }
         outcomes.dedup();
         assert_eq!(outcomes, [CheckResult::NotJudged], "{check}");

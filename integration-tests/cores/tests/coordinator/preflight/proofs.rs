@@ -203,7 +203,7 @@ fn next_upgrade(world: &World, evidence: Option<EvidenceKind>) -> Cmd {
     let hosts = (1..=3)
         .map(|number| HostPlan { from: Some(version(NEW)), ..HostPlan::minimal(host(number)) });
     let source = "somebody".to_owned();
-    let evidence = evidence.map(|kind| Evidence { kind, source, first: false });
+    let evidence = evidence.map(|kind| Evidence { kind, source, first: false, operator: None });
     let bare = Plan::minimal(cluster(), version("2.00.8.13"), hosts.collect());
     let compatibility = Compatibility { evidence, ..bare.compatibility.clone() };
     Cmd::Start(Box::new(RolloutStart {
