@@ -46,11 +46,13 @@ pub struct StepError {
     pub code: Code,
     /// For the operator: what failed, on which node, file or host, and what to do. No secrets.
     pub message: String,
+    /// The message without its remedy, if a later rollout is to quote it.
+    pub finding: Option<String>,
 }
 
 impl StepError {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), finding: None }
     }
 }
 
@@ -536,7 +538,7 @@ impl Context {
     }
 
     /// Reports what keeps the step waiting.
-    pub fn report_problem(&self, StepError { code, message }: StepError) {
+    pub fn report_problem(&self, StepError { code, message, .. }: StepError) {
         self.reports.send_transient(
             self.step,
             self.direction,
@@ -761,6 +763,6 @@ impl From<PermitDenied> for StepError {
                 reason.code, reason.subject, reason.evidence, reason.remedy
             ));
         }
-        Self { code: Code::NoPermit, message }
+        Self::new(Code::NoPermit, message)
     }
 }

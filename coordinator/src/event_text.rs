@@ -268,7 +268,7 @@ fn describe_report(report: &Report) -> String {
             format!("{host}: {step}, {message}")
         }
         ReportKind::Failed { code, message } => {
-            format!("{host}: failed while {step}: {message} ({code}){detail}")
+            format!("{host}: failed while {step}: {message} ({code})")
         }
         ReportKind::Node { alias, state } => format!("{host}: {alias} {state}{detail}"),
         ReportKind::LeftDown { .. } => format!("{host}: has closed its lock{detail}"),

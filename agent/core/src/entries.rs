@@ -272,7 +272,13 @@ pub enum StagingEvent {
         took_ms: u64,
     },
     /// It failed; nothing was disturbed.
-    Failed { code: Code, message: String },
+    Failed {
+        code: Code,
+        message: String,
+        /// The message without its remedy, if a later rollout is to quote it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        finding: Option<String>,
+    },
 }
 
 /// A host sequence event in the ledger.
@@ -528,8 +534,9 @@ fn staging_report(event: &StagingEvent) -> ReportContent {
         StagingEvent::Finished { detail: summary, brief, took_ms } => {
             (ReportKind::finished_with(*took_ms, brief.clone()), summary.clone())
         }
-        StagingEvent::Failed { code, message } => {
-            (ReportKind::Failed { code: *code, message: message.clone() }, String::new())
+        StagingEvent::Failed { code, message, finding } => {
+            let kind = ReportKind::Failed { code: *code, message: message.clone() };
+            (kind, finding.clone().unwrap_or_default())
         }
     };
     ReportContent::of_step(Step::Stage, kind).with_summary(summary)

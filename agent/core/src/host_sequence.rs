@@ -106,6 +106,8 @@ pub struct StepFailure {
     pub step: Step,
     pub code: Code,
     pub message: String,
+    /// The message without its remedy, if a later rollout is to quote it.
+    pub finding: Option<String>,
 }
 
 impl SequenceRun {
@@ -502,7 +504,7 @@ impl SequenceRun {
             }
         }
 
-        self.failure = Some(StepFailure { step, code, message: message.to_owned() });
+        self.failure = Some(StepFailure { step, code, message: message.to_owned(), finding: None });
         let can_undo =
             check_rule("no-undo-after-first-start", !self.first_start) && !self.is_returned();
         self.phase = if can_undo { Phase::Undoing } else { Phase::Stuck };
@@ -532,6 +534,7 @@ impl SequenceRun {
             step,
             code: reported_code,
             message: format!("undoing step `{step}` failed: {code} {message}{cause}"),
+            finding: None,
         });
     }
 

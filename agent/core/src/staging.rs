@@ -39,6 +39,7 @@ pub fn next_action(
         Some(Err(failure)) => StagingAction::Write(StagingEvent::Failed {
             code: failure.code,
             message: failure.message.clone(),
+            finding: failure.finding.clone(),
         }),
         Some(Ok(_)) | None if attempts >= ATTEMPTS_MAX => {
             StagingAction::Write(StagingEvent::Failed {
@@ -47,6 +48,7 @@ pub fn next_action(
                     "staging was begun {ATTEMPTS_MAX} times and never ended: something ends the \
                      host agent in the middle of it"
                 ),
+                finding: None,
             })
         }
         Some(Ok(_)) | None => {

@@ -505,7 +505,7 @@ fn step_timeout_ms(ctx: &Context, step: Step, direction: Direction) -> u64 {
 }
 
 fn step_failure(step: Step, error: StepError) -> StepFailure {
-    StepFailure { step, code: error.code, message: error.message }
+    StepFailure { step, code: error.code, message: error.message, finding: error.finding }
 }
 
 fn step_success(mut summaries: Vec<StepSummary>, started_at: std::time::Instant) -> StepSuccess {

@@ -281,10 +281,10 @@ pub(super) fn list_plugins(
             Ok(installed) => installed.into_iter().map(Plugin::into_pair),
             Err(why) => return Observed::Unknown(why),
         };
-        // Label plugins outside the default directory, because a package does not replace them.
+        // A package does not replace plugins outside the default directory, so they get their path.
         let is_elsewhere = folder != default_folder;
         plugins.extend(folder_plugins.map(|(name, version)| match is_elsewhere {
-            true => (format!("{name} in {}", folder.display()), version),
+            true => (folder.join(name).display().to_string(), version),
             false => (name, version),
         }));
     }

@@ -187,7 +187,12 @@ fn open_lock_with_backup(site: &AgentDir, token: Token, failing: Step, undone: b
         .unwrap();
     let write = |event| ledger.append(EntryBody::Sequence { token, event }).map(drop).unwrap();
     let result = |step, is_ok: bool| {
-        let failure = StepFailure { step, code: Code::UndoImpossible, message: "no".to_owned() };
+        let failure = StepFailure {
+            step,
+            code: Code::UndoImpossible,
+            message: "no".to_owned(),
+            finding: None,
+        };
         is_ok
             .then_some(StepSuccess { detail: String::new(), brief: None, took_ms: 1 })
             .ok_or(failure)

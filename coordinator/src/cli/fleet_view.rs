@@ -441,7 +441,7 @@ impl<'a> StatusRow<'a> {
             Some(Responsible::Automatic) | None => None,
             who => who,
         };
-        let is_repeated = !cluster.remedy.is_empty() && status.remedy.contains(&cluster.remedy);
+        let is_repeated = is_shown_above(cluster, status);
 
         Self {
             state: cluster.state,
@@ -451,6 +451,10 @@ impl<'a> StatusRow<'a> {
             needs,
         }
     }
+}
+
+fn is_shown_above(cluster: &ClusterStatus, status: &FleetRolloutStatus) -> bool {
+    !cluster.remedy.is_empty() && status.remedy.contains(&cluster.remedy)
 }
 
 /// Limits each kind of group to `rows_each` rows, by merging the rest into its last row. A kind is

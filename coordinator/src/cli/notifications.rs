@@ -13,7 +13,6 @@ use crate::cli::{
     show::READ_MAX,
     watch::wait_for_interrupt,
 };
-use crate::legacy::text::is_command_notifier;
 
 /// The longest timeout that can be configured, plus a few seconds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(310);
@@ -76,7 +75,7 @@ pub(crate) async fn print_failed_channels(client: &Client, output: Output) {
 
     match result {
         Ok(Ok(report)) => {
-            for NoticeWay { way, problem } in report.ways {
+            for NoticeWay { way, problem, .. } in report.ways {
                 output.print_warning(&format!(
                     "the last message through `{way}` failed: {problem}. A halt may wake nobody: \
                      mend that, then type `grayfin notify test` ({})",
@@ -95,7 +94,7 @@ fn failure_hints(results: &[(String, Result<NoticesTried, String>)]) -> Vec<&'st
     let answers = || results.iter().filter_map(|(_, result)| result.as_ref().ok());
     let has_failed = |is_command: bool| {
         let mut channels = answers().flat_map(|it| &it.ways);
-        channels.any(|way| !way.problem.is_empty() && is_command_notifier(&way.way) == is_command)
+        channels.any(|way| !way.problem.is_empty() && way.is_command == is_command)
     };
 
     let has_command_failed = has_failed(true);
@@ -175,6 +174,7 @@ mod tests {
         let tried = |ways: &[(&str, &str)]| {
             let way = |(way, problem): &(&str, &str)| NoticeWay {
                 way: (*way).to_owned(),
+                is_command: way.starts_with("command "),
                 problem: (*problem).to_owned(),
             };
             let ways = ways.iter().map(way).collect();

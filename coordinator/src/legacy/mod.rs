@@ -2,5 +2,3 @@
 //!
 //! `raft_log.rs` and `raft_state.rs` are here too. They are declared in `raft`, so that the store's
 //! fields stay private.
-
-pub(crate) mod text;

@@ -27,7 +27,7 @@ pub use self::exit::notify_exit;
 use self::outbox::{DeliveryContext, Outbox};
 use crate::{
     auth, context::CoordinatorContext, coordinators::require_leader, notifiers::Message,
-    raft::monotonic_ms,
+    notifiers::Notifier, raft::monotonic_ms,
 };
 
 /// The poll interval for pending notifications.
@@ -151,7 +151,10 @@ impl Notices for NotificationService {
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
         let operator = auth::require_operator(&request)?.name;
         let results = self.ctx.send_once(&self.ctx.test_message(&operator), |_| true).await;
+        let channels = self.ctx.config.notify.iter().flat_map(|it| &it.ways);
         let ways = Vec::from_iter(results.into_iter().map(|(way, result)| NoticeWay {
+            is_command:
+                channels.clone().any(|it| matches!(it, Notifier::Command(_)) && it.name() == way),
             way,
             problem: result.err().map(|it| it.describe()).unwrap_or_default(),
         }));
@@ -165,7 +168,11 @@ impl Notices for NotificationService {
         let has_ended = self.ctx.await_channel_test().await;
 
         let failures = self.ctx.unsent.failed_channels(true).into_iter();
-        let ways = Vec::from_iter(failures.map(|(way, _, problem)| NoticeWay { way, problem }));
+        let ways = Vec::from_iter(failures.map(|(way, _, problem)| NoticeWay {
+            way,
+            problem,
+            is_command: false,
+        }));
         // No failure must mean that every channel works.
         if !has_ended && ways.is_empty() {
             return Err(Status::failed_precondition(Code::NotificationFailed.as_str()));

@@ -69,7 +69,7 @@ impl AgentCore {
 
     pub fn promise(&mut self, cluster: &ClusterId, token: Token) -> Result<(), Refusal> {
         match fence::check_promise(&self.state, &Self::authority(), cluster, token, None) {
-            PromiseVerdict::Record(body) => assert!(self.append(body), "the fence has allowed it"),
+            PromiseVerdict::Record(body) => assert!(self.append(*body), "the fence has allowed it"),
             PromiseVerdict::Already => {}
             PromiseVerdict::Refuse(refusal) => return Err(refusal),
         }
@@ -131,7 +131,12 @@ impl AgentCore {
     /// Ends the current call, and records how.
     pub fn finish(&mut self, result: Result<(), (Code, &str)>) {
         let Some(StepCall { step, undo }) = self.call.take() else { return };
-        let failure = |(code, text): (Code, &str)| StepFailure { step, code, message: text.into() };
+        let failure = |(code, text): (Code, &str)| StepFailure {
+            step,
+            code,
+            message: text.into(),
+            finding: None,
+        };
         let result = result.map(|()| success()).map_err(failure);
         self.outcome = Some(if undo {
             ActionOutcome::Undid(step, result)

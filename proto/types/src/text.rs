@@ -1,10 +1,8 @@
 //! Formats amounts and durations for people, and handles the text that they type.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
-
-use std::time::Duration;
 
 use crate::FOREIGN_MAX;
 

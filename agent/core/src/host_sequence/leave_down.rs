@@ -47,8 +47,12 @@ impl SequenceRun {
         if self.plan.kind().is_isolation() && self.current_step().is_none() {
             let nodes = join_names(&self.plan.isolated);
             let message = format!("isolated until a repair: `{nodes}`");
-            self.failure =
-                Some(StepFailure { step: Step::Quiesce, code: Code::HostLeftDown, message });
+            self.failure = Some(StepFailure {
+                step: Step::Quiesce,
+                code: Code::HostLeftDown,
+                message,
+                finding: None,
+            });
             self.phase = Phase::LeavingDown;
         }
     }

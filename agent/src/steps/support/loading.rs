@@ -117,11 +117,12 @@ fn refuse_server(
         return Ok(());
     }
     let commands = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
+    let finding = format!("{refusal}: the new version would not start here");
     let message = format!(
-        "{refusal}: the new version would not start here. Install what is missing and retry, or ask \
-         the vendor for a package that runs on this system. To continue all the same: {commands}"
+        "{finding}. Install what is missing and retry, or ask the vendor for a package that runs \
+         on this system. To continue all the same: {commands}"
     );
-    Err(StepError::new(Code::MayNotRestart, message))
+    Err(StepError { finding: Some(finding), ..StepError::new(Code::MayNotRestart, message) })
 }
 
 fn plugin_error(name: &str, refusal: &LoadRefusal) -> StepError {

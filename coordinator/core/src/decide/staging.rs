@@ -77,11 +77,18 @@ impl Applier<'_> {
             return;
         }
         let code = answer.code.unwrap_or(Code::PackageMissing);
-        self.fail_staging(&order.rollout, &answer.host, code, &answer.why);
+        self.fail_staging(&order.rollout, &answer.host, code, &answer.why, "");
     }
 
     /// Records that a host could not be staged. Nothing is disturbed; an operator decides.
-    fn fail_staging(&mut self, id: &RolloutId, host: &HostId, code: Code, message: &str) {
+    fn fail_staging(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        code: Code,
+        message: &str,
+        finding: &str,
+    ) {
         let Some(run) = self.run_mut(id, host) else { return };
         if run.has_ended()
             || matches!(run.staging, StagingProgress::Done | StagingProgress::NotNeeded)
@@ -89,7 +96,11 @@ impl Applier<'_> {
             return;
         }
 
-        run.staging = StagingProgress::Failed { code, message: message.to_owned() };
+        run.staging = StagingProgress::Failed {
+            code,
+            message: message.to_owned(),
+            finding: finding.to_owned(),
+        };
         if self.state_of(id) == Some(RolloutState::Aborting) {
             // The rollout ends without that host.
             return;
@@ -112,7 +123,7 @@ impl Applier<'_> {
                     SequenceState::Refused { code, message, .. }
                     | SequenceState::Undone { code, message, .. }
                     | SequenceState::Failed { code, message, .. },
-            } => self.fail_staging(rollout, host, *code, message),
+            } => self.fail_staging(rollout, host, *code, message, &report.detail),
             ReportKind::Progress { .. } => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.progress_ms = run.progress_ms.max(report.at_ms);

@@ -16,9 +16,12 @@ use grayfin_types::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::state::{
-    DesiredTemporarySettings, Failure, Halt, HostRun, Rollout, State, UpgradeRecord,
-    alarms::is_alarm, read_back::ReadBackPurpose, verdicts::verdict,
+use crate::{
+    state::StagingProgress,
+    state::{
+        DesiredTemporarySettings, Failure, Halt, HostRun, Rollout, State, UpgradeRecord,
+        alarms::is_alarm, read_back::ReadBackPurpose, verdicts::verdict,
+    },
 };
 
 /// The fields that today's types have lost.
@@ -91,6 +94,7 @@ pub fn migrate(mut stored: Value) -> serde_json::Result<State> {
         // Up to format 15, alarms were among the waits.
         rollout.waiting.retain(|why| !is_alarm(why.code));
         parse_remedies(rollout);
+        rollout.hosts.iter_mut().for_each(parse_finding);
     }
     for (cluster, failures) in &former.failures {
         expand_failures(&mut state, cluster, &failures.versions);
@@ -208,6 +212,16 @@ fn parse_remedies(rollout: &mut Rollout) {
         if text.contains(&repair) && !why.remedy.names_command(&repair) {
             why.remedy = why.remedy.clone().with_command(repair.clone());
         }
+    }
+}
+
+/// Up to format 18 what a host's loader had refused was only the first sentence of a message.
+fn parse_finding(run: &mut HostRun) {
+    if let StagingProgress::Failed { code: Code::MayNotRestart, message, finding } =
+        &mut run.staging
+        && finding.is_empty()
+    {
+        message.split(". ").next().unwrap_or_default().clone_into(finding);
     }
 }
 

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     Code, HostId, Token,
-    events::SkipReason,
+    events::HostSkip,
     host::Processes,
     host_sequence::{LeaveDownStatus, Report, SequenceState},
     rollout::{HostPhase, LossAcknowledgement},
@@ -50,6 +50,9 @@ pub enum StagingProgress {
         code: Code,
         /// A human-readable message.
         message: String,
+        /// The same without its remedy, if a later rollout is to quote it.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        finding: String,
     },
 }
 
@@ -61,8 +64,8 @@ pub enum CloseAs {
     Done,
     /// An operator skipped the host.
     Skipped {
-        #[serde(flatten, deserialize_with = "SkipReason::deserialize_stored")]
-        reason: SkipReason,
+        #[serde(flatten, deserialize_with = "HostSkip::deserialize_stored")]
+        reason: HostSkip,
     },
     /// The rollout is aborted.
     Aborted,
@@ -489,7 +492,7 @@ impl HostRun {
     }
 
     /// Records that the host's lock is closed. Returns the operator's reason for a skipped host.
-    pub fn on_released(&mut self, at_ms: u64) -> Option<SkipReason> {
+    pub fn on_released(&mut self, at_ms: u64) -> Option<HostSkip> {
         let was_up = self.sequence == Some(SequenceState::Up);
         self.sequence = Some(SequenceState::Closed);
         self.disturbed = false;

@@ -311,7 +311,7 @@ impl Agents {
         let token = Token(message.token.into());
         match fence::check_promise(&life.state, &by, &cluster(of), token, None) {
             PromiseVerdict::Record(_) if self.rule == Some(Rule::PromiseKept) => true,
-            PromiseVerdict::Record(body) => life.write(body, self.exact),
+            PromiseVerdict::Record(body) => life.write(*body, self.exact),
             PromiseVerdict::Already => true,
             PromiseVerdict::Refuse(refusal) => {
                 self.rule == Some(Rule::NoPromiseWhileOpen) && refusal.code == Code::LockOpen
@@ -470,7 +470,7 @@ fn task(kind: OrderKind, of: u8, to: u8, tool: bool) -> Task {
 }
 
 fn failure(step: Step) -> StepFailure {
-    StepFailure { step, code: Code::StopFailed, message: String::new() }
+    StepFailure { step, code: Code::StopFailed, message: String::new(), finding: None }
 }
 
 const fn success() -> StepSuccess {

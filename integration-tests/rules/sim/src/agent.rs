@@ -421,7 +421,7 @@ impl World {
     pub(crate) fn finish_call(&mut self, h: usize, result: Result<PrecheckResult, (Code, String)>) {
         let Some(call) = self.agents[h].call.take() else { return };
         let step = call.step;
-        let failed = |(code, message)| StepFailure { step, code, message };
+        let failed = |(code, message)| StepFailure { step, code, message, finding: None };
         let success = StepSuccess { detail: "done".to_owned(), brief: None, took_ms: 1 };
         let agent = &mut self.agents[h];
         match call.what {

@@ -209,6 +209,7 @@ impl World {
                             step,
                             code: Code::ProcessAppeared,
                             message: why,
+                            finding: None,
                         },
                     ));
                 }

@@ -8,6 +8,7 @@ mod door;
 mod legacy;
 mod manual;
 mod order;
+mod own_texts;
 mod serialized_names;
 mod source;
 mod switches;

@@ -29,7 +29,6 @@ use crate::{
         cluster::node_list::{config_equal, needed_edits},
         has_unavailable_chunks, last_copy_warning,
     },
-    legacy,
     state::{HostRun, Rollout, StagingProgress},
 };
 
@@ -298,12 +297,12 @@ fn staging_problem(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
         return None;
     }
     input.state.rollouts.values().filter(is_same_upgrade).find_map(|rollout| {
-        let StagingProgress::Failed { code: Code::MayNotRestart, message } =
+        let StagingProgress::Failed { code: Code::MayNotRestart, finding, .. } =
             &rollout.host(host)?.staging
         else {
             return None;
         };
-        let finding = legacy::text::staging_finding(message);
+        let finding = Some(finding).filter(|it| !it.is_empty())?;
         let detail = format!("rollout {} found: {finding}", rollout.id);
         Some(Problem { code: Code::MayNotRestart, subject: LIBRARIES.to_owned(), detail })
     })

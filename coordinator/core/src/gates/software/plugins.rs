@@ -16,7 +16,6 @@ use crate::gates::{
     GateInput, GateResult, GateVerdict, check_each_host, host_version,
     software::{added_packages, check_package, package_of, transfer_state},
 };
-use crate::legacy::text::plugin_dir_name;
 
 fn cluster_platform(input: &GateInput<'_>) -> Platform {
     let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
@@ -153,6 +152,11 @@ pub(crate) fn mismatched_plugins<'a>(
 
     let installed = facts.plugins.known().into_iter().flatten();
     installed.filter(stays_mismatched).map(|(name, version)| (name.as_str(), version.as_str()))
+}
+
+/// A plugin outside the installation's own `plugins` is named by its path.
+fn plugin_dir_name(plugin: &str) -> &str {
+    plugin.rsplit('/').next().unwrap_or(plugin)
 }
 
 /// Checks that every plugin in use fits the server's version. A restart installs nothing, but a

@@ -43,7 +43,7 @@ pub(crate) fn order(number: u64, token: u64, task: Task) -> Order {
 }
 
 pub(crate) fn failure(step: Step) -> StepFailure {
-    StepFailure { step, code: Code::StopFailed, message: "it did not".to_owned() }
+    StepFailure { step, code: Code::StopFailed, message: "it did not".to_owned(), finding: None }
 }
 
 pub(crate) fn success() -> StepSuccess {

@@ -241,7 +241,7 @@ fn plugins_match_in_the_first_three_numbers() {
     bench.host(1).packages[0].plugins = vec![("mysql".to_owned(), String::new())];
     bench.host(1).plugins = plugin("");
     bench.goes(Gate::Plugins);
-    let place = "mysql in /data/plugins".to_owned();
+    let place = "/data/plugins/mysql".to_owned();
     bench.host(1).plugins = Observed::Known(vec![(place, "2.00.7.4".to_owned())]);
     bench.stops(Gate::Plugins, Code::PluginMismatch, "/data/plugins");
     bench.host(1).plugins = unknown();
