@@ -338,6 +338,17 @@ pub struct HostTime {
     pub ms: u64,
 }
 
+/// A consent that a start lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingConsent {
+    /// The option that gives it, such as `--accept-loss`.
+    pub option: String,
+    /// `None` for a flag, and if the operator has to word it.
+    pub value: Option<String>,
+    /// The option takes the operator's own reason or reference.
+    pub needs_reason: bool,
+}
+
 /// The summary of all preflight checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preflight {
@@ -369,6 +380,9 @@ pub struct Preflight {
     /// If only consents are missing: the command that starts the rollout with them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_command: Option<String>,
+    /// The consents that that command adds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_consents: Vec<MissingConsent>,
     /// What that command may lose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_warning: Option<String>,

@@ -284,7 +284,10 @@ pub struct WaysOut {
     pub failures: Vec<String>,
     /// Whether the database serves.
     pub serves: String,
-    /// Whether it can wait.
+    /// Somebody has to act now.
+    #[serde(default)]
+    pub urgent: bool,
+    /// The same in a sentence.
     pub urgency: String,
     pub ways: Vec<WayOut>,
     /// Why the other goals have no way.

@@ -96,6 +96,7 @@ pub fn build(
     let start = next_step::start_command(view, request, &response, |it| build_plan(it).ready);
     if let Some((preflight, start)) = response.preflight.as_mut().zip(start) {
         preflight.start_command = Some(start.command);
+        preflight.missing_consents = start.consents;
         preflight.start_warning = start.warning;
         preflight.start_loss = start.loss;
     }

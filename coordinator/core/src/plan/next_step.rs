@@ -8,7 +8,7 @@ use grayfin_types::{
     plan::{Plan, PlanRequest, PlanResponse},
     rollback::RollbackConsent,
     start_command::YOUR_REASON,
-    status_view::{Preflight, PreflightOutcome},
+    status_view::{MissingConsent, Preflight, PreflightOutcome},
     text::quoted,
 };
 
@@ -23,6 +23,7 @@ use crate::{
 
 pub(super) struct StartCommand {
     pub(super) command: String,
+    pub(super) consents: Vec<MissingConsent>,
     /// What it may lose.
     pub(super) warning: Option<String>,
     /// The loss of rows that it accepts.
@@ -71,9 +72,49 @@ pub(super) fn start_command(
     let objects = Vec::from_iter(hosts.iter().flat_map(|it| it.known_memory()));
     (has_added_consent && is_ready(&candidate)).then(|| StartCommand {
         command: completed.start_command() + " --watch",
+        consents: added_consents(request, &candidate),
         warning: (!completed.expect_back.is_empty()).then(|| loss_warning(&hosts)),
         loss: completed.accept_losses.last().map(|it| row_loss::explain_consent(&objects, it)),
     })
+}
+
+fn added_consents(request: &PlanRequest, completed: &PlanRequest) -> Vec<MissingConsent> {
+    let consent = |option: &str, value: Option<&str>, needs_reason| MissingConsent {
+        option: option.to_owned(),
+        value: value.map(str::to_owned),
+        needs_reason,
+    };
+    let mut consents = Vec::new();
+    if completed.accept_proof != request.accept_proof {
+        consents.push(consent("--accept-proof", None, false));
+    }
+    if completed.accept_compat_risk != request.accept_compat_risk {
+        consents.push(consent("--accept-compat-risk", None, true));
+    }
+    if let Some((given, needed)) = request.rollback.as_ref().zip(completed.rollback.as_ref()) {
+        if needed.reason != given.reason {
+            consents.push(consent("--accept-rollback-risk", None, true));
+        }
+        if needed.vendor_reference != given.vendor_reference {
+            consents.push(consent("--vendor-confirmed", None, true));
+        }
+    }
+
+    if completed.edited_files != request.edited_files {
+        consents.push(consent(
+            "--edited-files",
+            completed.edited_files.map(EditChoice::name),
+            false,
+        ));
+    }
+    for (option, given, needed) in [
+        ("--expect-back", &request.expect_back, &completed.expect_back),
+        ("--accept-loss", &request.accept_losses, &completed.accept_losses),
+    ] {
+        let added = needed.iter().filter(|it| !given.contains(it));
+        consents.extend(added.map(|it| consent(option, Some(it), false)));
+    }
+    consents
 }
 
 /// Whether each node is known to have a startup script, if it has objects that none mentions.

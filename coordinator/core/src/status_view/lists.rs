@@ -533,6 +533,7 @@ pub fn preflight_summary(response: &PlanResponse) -> Preflight {
         start_loss: None,
         first_stop: None,
         start_command: None,
+        missing_consents: Vec::new(),
         start_warning: None,
         scan_running_ms: None,
     }

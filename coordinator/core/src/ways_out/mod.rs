@@ -72,7 +72,7 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
 
     let impact =
         last_rollout(state, cluster).map(|it| impact::for_rollout(state, view, it, now_ms));
-    let impact::ImpactSummary { serves, urgency, .. } = impact.unwrap_or_default();
+    let impact::ImpactSummary { serves, urgent, urgency, .. } = impact.unwrap_or_default();
     let (outcome, progress) = situation.outcome();
     let can_abort = active.and_then(abort::abort_blocker).is_none();
     let mut ways_out = WaysOut {
@@ -85,6 +85,7 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
         failed_hosts: situation.failed_hosts.clone(),
         failures: situation.describe_failures(),
         serves,
+        urgent,
         urgency,
         ways: Vec::new(),
         unavailable: BTreeMap::new(),

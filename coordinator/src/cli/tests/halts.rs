@@ -30,6 +30,7 @@ fn failure(nodes: usize, log_lines: usize, options: &str) -> RolloutStatus {
         failed_hosts: vec!["db3".parse().unwrap()],
         failures: Vec::new(),
         serves: "The database serves.".to_owned(),
+        urgent: false,
         urgency: "It can wait.".to_owned(),
         unavailable: [(Goal::Stop, "db3 has no undo, so it must come up first".to_owned())].into(),
         recommended: Some(Goal::OtherVersion),
