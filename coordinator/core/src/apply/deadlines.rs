@@ -73,7 +73,7 @@ fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<Reason> {
     }
 
     waits.sort_by_key(|why| {
-        let class = WaitClass::of(why.code);
+        let class = verdict(why.code).wait_class;
         (!rollout.is_overdue_for(class), class)
     });
     // No way out works before the coordinator is recovered.
@@ -150,7 +150,7 @@ impl Applier<'_> {
         let waits = with_deadlines(rollout, rollout.waiting.clone());
         let reason = waits
             .iter()
-            .find(|why| rollout.is_overdue_for(WaitClass::of(why.code)))
+            .find(|why| rollout.is_overdue_for(verdict(why.code).wait_class))
             .or_else(|| waits.first());
         let notification =
             rollout_notification(rollout, NotificationKind::Waiting, reason, self.at_ms);

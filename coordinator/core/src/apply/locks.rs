@@ -371,7 +371,7 @@ impl Applier<'_> {
         };
         let last_permit = run.last_go.as_ref();
         let is_duplicate = last_permit == Some(&record);
-        let can_wait = |code: Code| windows::is_postponement(code) || verdict(code).is_probe_result;
+        let can_wait = |code: Code| verdict(code).is_postponement || verdict(code).is_probe_result;
         run.on_permit_answered(record, decision.reasons.iter().any(|why| can_wait(why.code)));
 
         if !is_duplicate {

@@ -6,7 +6,7 @@ use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Seq, Token,
     cluster::{BaselineRef, UnsettledChunk},
     events::EventBody,
-    events::SkipReason,
+    events::HostSkip,
     host::PendingSetting,
     host_sequence::{Report, ReportKind, SequenceState, node_state},
     plan::{CanarySpec, HostPlan, Plan},
@@ -27,8 +27,8 @@ use crate::{
     },
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, Halt, HostRun, LockStage, PendingHostAction, Rollout,
-        StagingProgress, TURNS_KEPT, WatchedProcesses, alarms::is_alarm, commands::Response,
-        rollout::RolloutStart,
+        StagingProgress, TURNS_KEPT, WatchedProcesses, commands::Response, rollout::RolloutStart,
+        verdicts::verdict,
     },
 };
 
@@ -258,7 +258,7 @@ impl Applier<'_> {
             // Drop the inherited baseline: the load has changed, so the old nodes need a new one.
             rollout.probes_before.clear();
         }
-        let reason = SkipReason { reason: why.to_owned(), operator: None };
+        let reason = HostSkip { reason: why.to_owned(), operator: None };
         let body = EventBody::Skipped { host: host.clone(), reason };
         self.emit(id, "coordinator", body);
         Response::Done
@@ -369,7 +369,7 @@ impl Applier<'_> {
         // keeps its waits, so those of that decision would hide the halt's reason for good.
         let rollout = self.state.rollouts.get(id).filter(|it| it.state == RolloutState::Halted);
         let hides_halt = rollout.is_some_and(|rollout| {
-            let halt = rollout.halt.reason.as_ref().filter(|why| !is_alarm(why.code));
+            let halt = rollout.halt.reason.as_ref().filter(|why| !verdict(why.code).is_alarm);
             halt.is_some_and(|why| rollout.waiting.contains(why) && !reasons.contains(why))
         });
         if hides_halt {

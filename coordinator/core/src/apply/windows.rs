@@ -278,27 +278,9 @@ fn active_freeze<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Opti
     state.fleet.freezes_of(cluster).find(|it| it.from_ms <= now_ms && now_ms < it.until_ms)
 }
 
-/// Returns whether a code only postpones a host. That may last for days, and the host is queued
-/// again automatically.
-pub(crate) const fn is_postponement(code: Code) -> bool {
-    matches!(
-        code,
-        Code::WindowClosed
-            | Code::NoWindow
-            | Code::BadIdentity
-            | Code::ClockSkew
-            | Code::FleetRolloutHeld
-            | Code::VersionFailed
-            | Code::PartnerBusy
-            | Code::LockBroken
-            | Code::OtherTool
-            | Code::JobDue
-    )
-}
-
 /// Returns whether a rollout that waits for these reasons may wait for days.
 pub(crate) fn is_postponed(reasons: &[Reason]) -> bool {
-    reasons.iter().any(|why| is_postponement(why.code))
+    reasons.iter().any(|why| verdict(why.code).is_postponement)
 }
 
 /// The safety margin on a predicted time, as a divisor: a quarter.

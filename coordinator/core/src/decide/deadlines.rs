@@ -17,6 +17,7 @@ use crate::{
     },
     decide::quiet_wait::next_announced_ms,
     gates::Gate,
+    state::verdicts::verdict,
     state::{
         Rollout, State,
         commands::{Cmd, NotificationAction},
@@ -108,7 +109,8 @@ impl Deadlines<'_> {
     /// since.
     fn inherits_failed_recovery(&self) -> bool {
         let mut codes = self.state.failed_hosts(&self.rollout.cluster).flat_map(|it| &it.codes);
-        !self.rollout.has_begun() && codes.any(|code| WaitClass::of(*code) == WaitClass::Recovery)
+        !self.rollout.has_begun()
+            && codes.any(|code| verdict(*code).wait_class == WaitClass::Recovery)
     }
 
     /// The rollouts that may go first: those that share a machine with this one, and their
@@ -148,7 +150,7 @@ impl Deadlines<'_> {
         // A halt was notified when it happened.
         let is_halted = self.rollout.state == RolloutState::Halted;
         let waits = self.rollout.waiting.iter().filter(|_| !is_halted);
-        let mut classes = BTreeSet::from_iter(waits.map(|why| WaitClass::of(why.code)));
+        let mut classes = BTreeSet::from_iter(waits.map(|why| verdict(why.code).wait_class));
         if running_step(self.rollout).is_some() {
             classes.insert(WaitClass::Step);
         } else if classes.is_empty()

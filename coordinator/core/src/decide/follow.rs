@@ -504,12 +504,7 @@ impl RolloutDecider<'_> {
             .map_or(0, |stage| self.now_ms.saturating_sub(stage.at_ms));
         let is_timed_out = waited_ms > rollout.plan.policy.recover_timeout_ms;
         // A host that cannot be observed may be fine, so the rollout waits beyond the timeout.
-        let is_unobserved = |code: Code| {
-            matches!(
-                code,
-                Code::AgentMissing | Code::FactStale | Code::FactUnknown | Code::CredentialsRefused
-            )
-        };
+        let is_unobserved = |code: Code| verdict(code).is_unobserved;
         let may_wait = !is_timed_out || blockers.iter().any(|why| is_unobserved(why.code));
         if !ok && may_wait {
             self.waiting.extend(blockers);

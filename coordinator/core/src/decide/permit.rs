@@ -19,6 +19,7 @@ use crate::{
         turns,
     },
     gates::{self, GateInput, GatePhase},
+    state::verdicts::verdict,
     state::{
         HostLock, LockStage, Rollout, State,
         commands::{Cmd, PermitDecision},
@@ -104,15 +105,7 @@ fn is_transient(view: &View, cluster: &ClusterId, reason: &Reason) -> bool {
         let are_windows_known = view.fleet.openings.contains_key(cluster);
         return !are_windows_known;
     }
-    matches!(
-        reason.code,
-        Code::FactUnknown
-            | Code::FactStale
-            | Code::LeaderUnclear
-            | Code::AgentMissing
-            | Code::DebtOpen
-            | Code::TurnNotRenewed
-    )
+    verdict(reason.code).clears_in_seconds
 }
 
 /// Why the rollout's state allows no stop; `None` if it allows one.

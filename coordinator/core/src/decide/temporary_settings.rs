@@ -6,7 +6,7 @@
 //!   restored, are adopted.
 
 use grayfin_types::{
-    ClusterId, Code, Token,
+    ClusterId, Token,
     cluster::up_nodes,
     host_sequence::SequenceState,
     plan::Policy,
@@ -20,6 +20,8 @@ use crate::{
         copies_elsewhere, is_up, needed_settings, outstanding_settings, would_fill_others,
     },
     decide::RolloutDecider,
+    state::deadlines::WaitClass,
+    state::verdicts::verdict,
     state::{HostLock, HostRun, LockStage, Rollout, State, commands::Cmd},
     view::View,
 };
@@ -34,12 +36,8 @@ impl RolloutDecider<'_> {
             .changes
             .iter()
             .any(|it| it.is_same_setting(TemporarySetting::SuspendedRecovery));
-        let awaits_recovery = |reason: &Reason| {
-            matches!(
-                reason.code,
-                Code::ChunksRecovering | Code::ReplicasMissing | Code::RecoveryRunning
-            )
-        };
+        let awaits_recovery =
+            |reason: &Reason| verdict(reason.code).wait_class == WaitClass::Recovery;
         requested.lock == Some(token) && is_suspended && blockers.iter().any(awaits_recovery)
     }
 

@@ -20,7 +20,7 @@ use crate::{
     state::StagingProgress,
     state::{
         DesiredTemporarySettings, Failure, Halt, HostRun, Rollout, State, UpgradeRecord,
-        alarms::is_alarm, read_back::ReadBackPurpose, verdicts::verdict,
+        read_back::ReadBackPurpose, verdicts::verdict,
     },
 };
 
@@ -92,7 +92,7 @@ pub fn migrate(mut stored: Value) -> serde_json::Result<State> {
         adopt_halt(rollout, halt);
         adopt_loss(rollout);
         // Up to format 15, alarms were among the waits.
-        rollout.waiting.retain(|why| !is_alarm(why.code));
+        rollout.waiting.retain(|why| !verdict(why.code).is_alarm);
         parse_remedies(rollout);
         rollout.hosts.iter_mut().for_each(parse_finding);
     }

@@ -10,13 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Rollout, State};
 
-pub const fn is_alarm(code: Code) -> bool {
-    matches!(
-        code,
-        Code::NodeLost | Code::PossibleOutage | Code::ClientsAffected | Code::WorkloadFails
-    )
-}
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
     /// What is wrong now. Empty while the cluster proves its recovery.

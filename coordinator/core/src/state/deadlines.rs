@@ -2,11 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{
-    Code,
-    reason::Responsible,
-    rollout::{HostPhase, RolloutState},
-};
+use grayfin_types::rollout::{HostPhase, RolloutState};
 use serde::{Deserialize, Serialize};
 
 /// Waits of one class share a clock, so a changed reason does not restart it.
@@ -30,33 +26,6 @@ pub enum WaitClass {
     Feed,
     /// One is gone in a pause or between windows. That is notified, and never overdue.
     RestingFeed,
-}
-
-const CLASSES: [(Code, WaitClass); 13] = [
-    (Code::ChunksRecovering, WaitClass::Recovery),
-    (Code::ReplicasMissing, WaitClass::Recovery),
-    (Code::RecoveryRunning, WaitClass::Recovery),
-    (Code::PartnerBusy, WaitClass::Holder),
-    (Code::LockOpen, WaitClass::Holder),
-    (Code::TurnTaken, WaitClass::Holder),
-    (Code::WindowClosed, WaitClass::Schedule),
-    (Code::FeedStopped, WaitClass::Feed),
-    (Code::JobDue, WaitClass::Job),
-    (Code::Soaking, WaitClass::Soak),
-    (Code::StagingWatched, WaitClass::StagingWatch),
-    (Code::StepTimeout, WaitClass::Step),
-    (Code::WrongState, WaitClass::Pause),
-];
-
-impl WaitClass {
-    /// A code that is not listed has the shortest deadline.
-    pub fn of(code: Code) -> Self {
-        match CLASSES.iter().find(|(listed, _)| *listed == code) {
-            Some((_, class)) => *class,
-            None if code.responsible() == Responsible::Automatic => Self::Other,
-            None => Self::Person,
-        }
-    }
 }
 
 /// Changes whenever a rollout makes progress. A token that is asked for and given up is none.

@@ -1,4 +1,4 @@
-//! The one table that says what a [`Code`] means for hosts, versions and fleets (S7).
+//! The one table that says what a [`Code`] means for waits, alarms, hosts, versions and fleets (S7).
 //!
 //! The table has no default: a new code does not compile without its row. If you cannot tell whose
 //! fault it is, take `unknown`.
@@ -10,7 +10,12 @@ use self::{
     Recording::{AfterReadBack, AtAbort, AtAbortOfHalt, AtFailedStart, AtHalt, AtOnce},
     Urgency::{CanWait, Urgent},
 };
-use crate::state::gate::Gate;
+use crate::state::{
+    deadlines::WaitClass::{
+        self, Feed, Holder, Job, Other, Pause, Person, Recovery, Schedule, Soak, StagingWatch, Step,
+    },
+    gate::Gate,
+};
 
 /// Whose fault it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,6 +79,7 @@ pub struct FailureRule {
 
 /// A row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent columns of a table")]
 pub struct Verdict {
     pub cause: Cause,
     pub urgency: Urgency,
@@ -85,9 +91,28 @@ pub struct Verdict {
     pub is_probe_result: bool,
     /// A rollback is offered while it holds a rollout back, also before anything is recorded.
     pub offers_rollback: bool,
+    /// The clock and the deadline of a wait with this code.
+    pub wait_class: WaitClass,
+    /// It is an alarm about a cluster, and no wait of a rollout.
+    pub is_alarm: bool,
+    /// It only postpones a host. That may last for days, and the host is queued again.
+    pub is_postponement: bool,
+    /// It is known to end without a person. An unknown fact or a neighbour's rollout may last.
+    pub is_transient: bool,
+    /// Every healthy restart brings it, so the short log abridges it.
+    pub is_routine: bool,
+    /// A host cannot be observed, and may be fine.
+    pub is_unobserved: bool,
+    /// A request for a permit is kept open for it, and not refused.
+    pub clears_in_seconds: bool,
 }
 
-const fn blameless(cause: Cause, urgency: Urgency, fleet_stop: FleetStop) -> Verdict {
+const fn blameless(
+    cause: Cause,
+    urgency: Urgency,
+    wait_class: WaitClass,
+    fleet_stop: FleetStop,
+) -> Verdict {
     Verdict {
         cause,
         urgency,
@@ -95,28 +120,35 @@ const fn blameless(cause: Cause, urgency: Urgency, fleet_stop: FleetStop) -> Ver
         fleet_stop,
         is_probe_result: false,
         offers_rollback: false,
+        wait_class,
+        is_alarm: false,
+        is_postponement: false,
+        is_transient: false,
+        is_routine: false,
+        is_unobserved: false,
+        clears_in_seconds: false,
     }
 }
 
-const fn unknown(check: Gate, urgency: Urgency) -> Verdict {
+const fn unknown(check: Gate, urgency: Urgency, wait_class: WaitClass) -> Verdict {
     let failure = Some(FailureRule { recording: AtAbortOfHalt, check });
-    Verdict { failure, ..blameless(Cause::Unknown, urgency, AfterStart) }
+    Verdict { failure, ..blameless(Cause::Unknown, urgency, wait_class, AfterStart) }
 }
 
-const fn node(check: Gate, urgency: Urgency) -> Verdict {
-    Verdict { cause: Cause::Node, fleet_stop: Always, ..unknown(check, urgency) }
+const fn node(check: Gate, urgency: Urgency, wait_class: WaitClass) -> Verdict {
+    Verdict { cause: Cause::Node, fleet_stop: Always, ..unknown(check, urgency, wait_class) }
 }
 
-const fn site(urgency: Urgency) -> Verdict {
-    blameless(Cause::Site, urgency, Never)
+const fn site(urgency: Urgency, wait_class: WaitClass) -> Verdict {
+    blameless(Cause::Site, urgency, wait_class, Never)
 }
 
-const fn own(urgency: Urgency) -> Verdict {
-    blameless(Cause::Own, urgency, AfterStart)
+const fn own(urgency: Urgency, wait_class: WaitClass) -> Verdict {
+    blameless(Cause::Own, urgency, wait_class, AfterStart)
 }
 
-const fn wait(urgency: Urgency) -> Verdict {
-    blameless(Cause::Wait, urgency, AfterStart)
+const fn wait(urgency: Urgency, wait_class: WaitClass) -> Verdict {
+    blameless(Cause::Wait, urgency, wait_class, AfterStart)
 }
 
 impl Verdict {
@@ -137,6 +169,30 @@ impl Verdict {
 
     const fn offers_rollback(self) -> Self {
         Self { offers_rollback: true, ..self }
+    }
+
+    const fn alarm(self) -> Self {
+        Self { is_alarm: true, ..self }
+    }
+
+    const fn postpones(self) -> Self {
+        Self { is_postponement: true, ..self }
+    }
+
+    const fn transient(self) -> Self {
+        Self { is_transient: true, ..self }
+    }
+
+    const fn routine(self) -> Self {
+        Self { is_routine: true, ..self }
+    }
+
+    const fn unobserved(self) -> Self {
+        Self { is_unobserved: true, ..self }
+    }
+
+    const fn clears_in_seconds(self) -> Self {
+        Self { clears_in_seconds: true, ..self }
     }
 
     /// The check that can see this failure.
@@ -181,90 +237,105 @@ impl Verdict {
     }
 }
 
-/// Classifies an error code: its cause, its check, its urgency, when it is recorded as a failure,
-/// and whether it stops a fleet rollout.
+/// Each row names the code's cause, its urgency and the class of its wait.
 #[expect(clippy::too_many_lines, reason = "one table, grouped by cause")]
 pub const fn verdict(code: Code) -> Verdict {
     match code {
         // An upgraded node does not work.
-        Code::NodeExited => node(Gate::StaysUp, CanWait).recorded(AtOnce).probed(),
-        Code::NotServing => node(Gate::Serves, Urgent).recorded(AtHalt).probed(),
-        Code::WritesRefused => node(Gate::AcceptsWrites, Urgent).recorded(AtHalt).probed(),
-        Code::NodeSlow => node(Gate::Latency, CanWait).recorded(AtAbort).probed().offers_rollback(),
+        Code::NodeExited => node(Gate::StaysUp, CanWait, Person).recorded(AtOnce).probed(),
+        Code::NotServing => node(Gate::Serves, Urgent, Person).recorded(AtHalt).probed(),
+        Code::WritesRefused => node(Gate::AcceptsWrites, Urgent, Person).recorded(AtHalt).probed(),
+        Code::NodeSlow => {
+            node(Gate::Latency, CanWait, Person).recorded(AtAbort).probed().offers_rollback()
+        }
         Code::SubscriptionFails => {
-            node(Gate::Subscriptions, Urgent).recorded(AtAbort).probed().offers_rollback()
+            node(Gate::Subscriptions, Urgent, Person).recorded(AtAbort).probed().offers_rollback()
         }
         // An old node may hang too, in its stop.
-        Code::NodeHung => node(Gate::StaysUp, CanWait).recorded(AtAbort).stops_fleet(AfterStart),
-        Code::StartFailed | Code::JoinFailed | Code::VersionNotReached => {
-            node(Gate::Versions, CanWait).recorded(AtFailedStart)
+        Code::NodeHung => {
+            node(Gate::StaysUp, CanWait, Person).recorded(AtAbort).stops_fleet(AfterStart)
         }
-        Code::StartupScriptRegressed => node(Gate::Versions, Urgent),
+        Code::StartFailed | Code::JoinFailed => {
+            node(Gate::Versions, CanWait, Person).recorded(AtFailedStart)
+        }
+        Code::VersionNotReached => node(Gate::Versions, CanWait, Other).recorded(AtFailedStart),
+        Code::StartupScriptRegressed => node(Gate::Versions, Urgent, Person),
         // These also hold a host back before its first start.
         Code::StepTimeout => {
-            node(Gate::Versions, CanWait).recorded(AtFailedStart).stops_fleet(AfterStart)
+            node(Gate::Versions, CanWait, Step).recorded(AtFailedStart).stops_fleet(AfterStart)
         }
-        Code::MemoryLoss => node(Gate::MemoryLoss, Urgent).stops_fleet(AfterStart),
-        Code::CanaryLoss => node(Gate::Canary, Urgent).recorded(AfterReadBack),
+        Code::MemoryLoss => node(Gate::MemoryLoss, Urgent, Person).stops_fleet(AfterStart),
+        Code::CanaryLoss => node(Gate::Canary, Urgent, Person).recorded(AfterReadBack),
 
         // The cluster does not work, and nobody knows why.
         Code::SiteCheckFailed => {
-            unknown(Gate::SiteCheck, Urgent).recorded(AtHalt).probed().stops_fleet(Always)
+            unknown(Gate::SiteCheck, Urgent, Person).recorded(AtHalt).probed().stops_fleet(Always)
         }
-        Code::WritesFail => {
-            unknown(Gate::AcceptsWrites, Urgent).recorded(AtAbort).probed().offers_rollback()
-        }
+        Code::WritesFail => unknown(Gate::AcceptsWrites, Urgent, Person)
+            .recorded(AtAbort)
+            .probed()
+            .offers_rollback(),
         // The cause is the host's, but the new version has not shown that it starts.
-        Code::StartObstructed => unknown(Gate::Versions, CanWait).recorded(AtFailedStart),
+        Code::StartObstructed => unknown(Gate::Versions, CanWait, Person).recorded(AtFailedStart),
         // It answers its clients from an empty state.
-        Code::WrongDirectory => unknown(Gate::Versions, Urgent).recorded(AtFailedStart),
+        Code::WrongDirectory => unknown(Gate::Versions, Urgent, Person).recorded(AtFailedStart),
         Code::OldNodeFails => {
-            unknown(Gate::OldNodesServe, Urgent).stops_fleet(Always).offers_rollback()
+            unknown(Gate::OldNodesServe, Urgent, Person).stops_fleet(Always).offers_rollback()
         }
-        Code::ChunksRecovering => unknown(Gate::ChunksSettled, CanWait),
-        Code::ReplicasMissing | Code::ReplicaAtRisk => unknown(Gate::ReplicasWhole, CanWait),
-        Code::RecoveryRunning => unknown(Gate::RecoveryIdle, CanWait),
-        Code::LeaderUnclear => unknown(Gate::LeaderClear, CanWait),
-        Code::NotCaughtUp | Code::QuorumAtRisk => unknown(Gate::ControllersCaughtUp, CanWait),
-        Code::GroupBehind | Code::GroupAtRisk => unknown(Gate::GroupsCaughtUp, CanWait),
-        Code::GraphStopped => unknown(Gate::StreamGraphs, Urgent),
-        Code::NodeLost | Code::PossibleOutage => unknown(Gate::NodesUp, Urgent),
-        Code::NodeDown | Code::PartitionCapacity => unknown(Gate::NodesUp, CanWait),
+        Code::ChunksRecovering => {
+            unknown(Gate::ChunksSettled, CanWait, Recovery).transient().routine()
+        }
+        Code::ReplicasMissing => unknown(Gate::ReplicasWhole, CanWait, Recovery).routine(),
+        Code::ReplicaAtRisk => unknown(Gate::ReplicasWhole, CanWait, Person),
+        Code::RecoveryRunning => {
+            unknown(Gate::RecoveryIdle, CanWait, Recovery).transient().routine()
+        }
+        Code::LeaderUnclear => {
+            unknown(Gate::LeaderClear, CanWait, Other).routine().clears_in_seconds()
+        }
+        Code::NotCaughtUp => {
+            unknown(Gate::ControllersCaughtUp, CanWait, Other).transient().routine()
+        }
+        Code::QuorumAtRisk => unknown(Gate::ControllersCaughtUp, CanWait, Person),
+        Code::GroupBehind => unknown(Gate::GroupsCaughtUp, CanWait, Other).routine(),
+        Code::GroupAtRisk => unknown(Gate::GroupsCaughtUp, CanWait, Person),
+        Code::GraphStopped => unknown(Gate::StreamGraphs, Urgent, Person),
+        Code::NodeLost | Code::PossibleOutage => unknown(Gate::NodesUp, Urgent, Person).alarm(),
+        Code::NodeDown | Code::PartitionCapacity => unknown(Gate::NodesUp, CanWait, Person),
         Code::ScriptFailed
         | Code::UpgradeFailed
         | Code::StopFailed
         | Code::GuardRefused
         | Code::StartBlocked
-        | Code::PluginMismatch => unknown(Gate::Versions, CanWait),
+        | Code::PluginMismatch => unknown(Gate::Versions, CanWait, Person),
 
         // The site has to mend it, whatever the version.
-        Code::AgentMissing
-        | Code::StaleLedger
+        Code::AgentMissing => site(CanWait, Person).unobserved().clears_in_seconds(),
+        Code::StaleLedger
         | Code::LedgerCorrupt
         | Code::DiskTooSmall
         | Code::HostRestarted
         | Code::HookFailed
         | Code::WrongAccount
-        | Code::LockBroken
         | Code::PoweredOff
         | Code::BackupIncomplete
         | Code::BackupSourceChanged
         | Code::Aborted
-        | Code::LossUnacknowledged => site(CanWait),
+        | Code::LossUnacknowledged => site(CanWait, Person),
+        Code::LockBroken => site(CanWait, Person).postpones(),
         // Nothing of the new version has run yet, but the same package goes to every cluster.
-        Code::StagingDisturbed => site(CanWait).stops_fleet(Always),
+        Code::StagingDisturbed => site(CanWait, Person).stops_fleet(Always),
         // Any downtime can stop replication. After an abort the host must still pass a soak, so
         // the next rollout waits for replication too.
-        Code::ReplicationStopped => site(Urgent).stops_fleet(AfterStart),
+        Code::ReplicationStopped => site(Urgent, Person).stops_fleet(AfterStart),
         // Nothing shows that the version has caused these.
-        Code::FeedStopped | Code::StartupScriptFailed => site(Urgent).stops_fleet(AfterStart),
+        Code::FeedStopped => site(Urgent, Feed).stops_fleet(AfterStart),
+        Code::StartupScriptFailed => site(Urgent, Person).stops_fleet(AfterStart),
         Code::ConfigUnreadable
         | Code::NodesDiffer
-        | Code::BadIdentity
         | Code::ForbiddenName
         | Code::AgentLocked
         | Code::JoinRefused
-        | Code::CredentialsRefused
         | Code::RightMissing
         | Code::NodeUnclaimed
         | Code::NodesMoved
@@ -291,7 +362,6 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::StopCommandSkipped
         | Code::CannotCheck
         | Code::NodeWouldChange
-        | Code::ClockSkew
         | Code::SiteCheckBroken
         | Code::ExecutableReplaced
         | Code::ProcessAppeared
@@ -300,39 +370,40 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::TurnInDoubt
         | Code::TurnLost
         | Code::NotificationFailed
-        | Code::RestoreUnfinished => site(CanWait).stops_fleet(AfterStart),
+        | Code::RestoreUnfinished => site(CanWait, Person).stops_fleet(AfterStart),
+        Code::BadIdentity | Code::ClockSkew => {
+            site(CanWait, Person).stops_fleet(AfterStart).postpones()
+        }
+        Code::CredentialsRefused => site(CanWait, Person).stops_fleet(AfterStart).unobserved(),
 
         // The cause is in Grayfin itself.
         // A fault in Grayfin would reach every cluster.
-        Code::Internal => own(CanWait).stops_fleet(Always),
+        Code::Internal => own(CanWait, Person).stops_fleet(Always),
         Code::NoPermit
         | Code::UndoFailed
         | Code::UndoImpossible
         | Code::TokenStale
         | Code::StateDiverged
-        | Code::NotLeader
-        | Code::NoQuorum
         | Code::Unreachable
         | Code::StoreDamaged
         | Code::GroupChange
         | Code::CoordinatorRefused
-        | Code::TooManyHosts => own(CanWait),
+        | Code::TooManyHosts => own(CanWait, Person),
+        Code::NotLeader | Code::NoQuorum => own(CanWait, Other),
 
         // Nothing has failed: a wait, a refused request, or advice.
-        Code::LastServing => wait(CanWait).probed().stops_fleet(Always),
-        Code::CanaryDown => wait(CanWait).stops_fleet(Never),
-        Code::FactUnknown
-        | Code::FactStale
-        | Code::UnknownVersion
+        Code::LastServing => wait(CanWait, Person).probed().stops_fleet(Always),
+        Code::CanaryDown => wait(CanWait, Other).stops_fleet(Never),
+        Code::FactUnknown | Code::FactStale => {
+            wait(CanWait, Other).unobserved().clears_in_seconds()
+        }
+        Code::UnknownVersion
         | Code::CompatRisk
         | Code::VariantMismatch
         | Code::Downgrade
         | Code::MajorLine
-        | Code::StagingWatched
         | Code::ProofNew
-        | Code::PackageTravels
         | Code::VersionsMixed
-        | Code::VersionFailed
         | Code::UpgradeUnfinished
         | Code::RollbackRefused
         | Code::RollbackUnconfirmed
@@ -340,35 +411,33 @@ pub const fn verdict(code: Code) -> Verdict {
         | Code::SettingsNotCompared
         | Code::RecoveryWait
         | Code::BaselineTooLarge
-        | Code::Soaking
         | Code::ClusterBusy
-        | Code::WindowClosed
-        | Code::DebtOpen
-        | Code::OtherTool
-        | Code::TurnNotRenewed
-        | Code::NodeProbed
-        | Code::SiteCheckWaits
-        | Code::NoWindow
-        | Code::ClientsAffected
-        | Code::WorkloadFails
         | Code::HostFailed
-        | Code::JobDue
-        | Code::AwaitsAdmission
         | Code::HostOut
-        | Code::PromiseMissing
-        | Code::LockOpen
-        | Code::TurnTaken
         | Code::HostLeftDown
         | Code::LeaveDownRefused
         | Code::BadRequest
         | Code::NoSuchObject
-        | Code::WrongState
         | Code::NotAllowed
         | Code::RestoreRefused
-        | Code::PartnerBusy
-        | Code::FleetRolloutHeld
-        | Code::TurnToCome
         | Code::ApprovalMissing
-        | Code::RowsUnverified => wait(CanWait),
+        | Code::RowsUnverified => wait(CanWait, Person),
+        Code::StagingWatched => wait(CanWait, StagingWatch),
+        Code::PackageTravels => wait(CanWait, Other).transient(),
+        Code::VersionFailed | Code::NoWindow | Code::FleetRolloutHeld => {
+            wait(CanWait, Person).postpones()
+        }
+        Code::Soaking => wait(CanWait, Soak).routine(),
+        Code::WindowClosed => wait(CanWait, Schedule).postpones().transient(),
+        Code::DebtOpen | Code::TurnNotRenewed => wait(CanWait, Other).clears_in_seconds(),
+        Code::OtherTool => wait(CanWait, Other).postpones(),
+        Code::NodeProbed => wait(CanWait, Other).transient().routine(),
+        Code::SiteCheckWaits | Code::PromiseMissing | Code::TurnToCome => wait(CanWait, Other),
+        Code::ClientsAffected | Code::WorkloadFails => wait(CanWait, Person).alarm(),
+        Code::JobDue => wait(CanWait, Job).postpones().transient(),
+        Code::AwaitsAdmission => wait(CanWait, Other).routine(),
+        Code::LockOpen | Code::TurnTaken => wait(CanWait, Holder),
+        Code::WrongState => wait(CanWait, Pause),
+        Code::PartnerBusy => wait(CanWait, Holder).postpones(),
     }
 }

@@ -25,6 +25,7 @@ use crate::{
     forecast::Forecast,
     gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
     health,
+    state::verdicts::verdict,
     state::{HostRun, LockStage, Registration, Rollout},
     status_view::{self, hosts::explain, join_alike},
     view::{
@@ -565,7 +566,7 @@ fn preflight_outcome(response: &PlanResponse, checks: &[Check]) -> (PreflightOut
     let verb = if waits == 1 { "waits" } else { "wait" };
     let not_overridden = response.findings.iter().filter(|it| it.overridden.is_none());
     let mut reasons = not_overridden.flat_map(|it| it.decision.reasons());
-    let text = if reasons.all(|why| is_transient(why.code)) {
+    let text = if reasons.all(|why| verdict(why.code).is_transient) {
         format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"))
     } else {
         format!("Not yet: {} {verb}, and may need your help", pluralize(waits, "check"))
@@ -584,21 +585,6 @@ fn describe_ready(checks: &[Check]) -> &'static str {
     } else {
         "Ready: a rollout can start now; it stops no host until the waiting checks pass"
     }
-}
-
-/// Whether a wait is known to end without a person. An unknown fact or a neighbour's rollout may
-/// last.
-const fn is_transient(code: Code) -> bool {
-    matches!(
-        code,
-        Code::PackageTravels
-            | Code::ChunksRecovering
-            | Code::RecoveryRunning
-            | Code::NotCaughtUp
-            | Code::NodeProbed
-            | Code::WindowClosed
-            | Code::JobDue
-    )
 }
 
 /// Describes the results of the checks, those that block or wait first.

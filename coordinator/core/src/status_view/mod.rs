@@ -31,16 +31,12 @@ use crate::{
         failures::spares_version,
         locks,
         operator_actions::{self, RolloutAction},
-        windows::is_postponement,
     },
     decide::vouching,
     forecast::Forecast,
     gates::{self, Gate, GateInput, GatePhase},
     health,
-    state::{
-        CanaryPhase, HostRun, Rollout, State, alarms::is_alarm, deadlines::WaitClass,
-        verdicts::verdict,
-    },
+    state::{CanaryPhase, HostRun, Rollout, State, verdicts::verdict},
     view::View,
 };
 
@@ -79,7 +75,7 @@ pub fn build(
     let Some((view, now_ms)) = live else { return situation };
     let leaders_view = LeadersView { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
-    reasons.sort_by_key(|why| !is_alarm(why.code));
+    reasons.sort_by_key(|why| !verdict(why.code).is_alarm);
     hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
     situation.waits = group_waits(
         &reasons,
@@ -137,7 +133,7 @@ fn add_elapsed_time(leaders_view: &LeadersView<'_>, situation: &mut StatusView) 
 fn is_end_predictable(rollout: &Rollout, situation: &StatusView) -> bool {
     matches!(situation.rollout_health, RolloutHealth::Working | RolloutHealth::Waiting)
         && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
-        && !situation.waits.iter().any(|wait| is_postponement(wait.code))
+        && !situation.waits.iter().any(|wait| verdict(wait.code).is_postponement)
 }
 
 /// Builds the view from a status alone. `wall_ms` is the current time.
@@ -392,7 +388,7 @@ impl LeadersView<'_> {
     /// Unlike the time of the last change of its reasons, this does not start again.
     fn longest_wait_ms(&self) -> Option<u64> {
         let clocks = &self.view.wait_timers.get(&self.rollout.id)?.clocks;
-        let classes = self.rollout.waiting.iter().map(|why| WaitClass::of(why.code));
+        let classes = self.rollout.waiting.iter().map(|why| verdict(why.code).wait_class);
         classes.filter_map(|class| clocks.elapsed_ms.get(&class).copied()).max()
     }
 
@@ -488,7 +484,7 @@ fn group_waits(
     // Each node that has gone down has its own start command, and each alarm its own evidence.
     let shares_line = |reason: &Reason, other: &Reason| {
         reason.code == other.code
-            && (!is_alarm(reason.code) || reason.remedy == other.remedy)
+            && (!verdict(reason.code).is_alarm || reason.remedy == other.remedy)
             && (reason.code != Code::PossibleOutage || reason.evidence == other.evidence)
     };
 

@@ -5,7 +5,7 @@ use grayfin_types::{Code, reason::Reason};
 
 use crate::{
     gates::{Gate, GateInput, GatePhase},
-    state::{Rollout, State, deadlines::WaitClass, verdicts::verdict},
+    state::{Rollout, State, verdicts::verdict},
     view::View,
 };
 
@@ -27,8 +27,8 @@ pub(super) fn stalled_checks(
 ) -> Vec<(Gate, Reason)> {
     let failed_hosts = || state.failed_hosts(&last.cluster);
     let overdue = active.into_iter().flat_map(|it| &it.waiting);
-    let overdue =
-        overdue.filter(|why| active.is_some_and(|it| it.is_overdue_for(WaitClass::of(why.code))));
+    let overdue = overdue
+        .filter(|why| active.is_some_and(|it| it.is_overdue_for(verdict(why.code).wait_class)));
     let codes =
         failed_hosts().flat_map(|it| it.codes.iter().copied()).chain(overdue.map(|why| why.code));
     let failed_checks = Vec::from_iter(codes.filter_map(|code| verdict(code).check()));

@@ -4,7 +4,7 @@
 //! It grows beyond that rather than hide an emergency, what clients experience, or a choice that
 //! `repair` lacks.
 
-use grayfin_coordinator_core::state::alarms::is_alarm;
+use grayfin_coordinator_core::state::verdicts::verdict;
 use grayfin_types::{
     Code, RolloutId,
     reason::Responsible,
@@ -170,7 +170,7 @@ fn select_causes(causes: &[(Wait, String)], others_max: usize) -> Vec<(&Wait, &S
     let mut visible = Vec::new();
     let mut free_slots = others_max;
     for (wait, cause) in causes {
-        if is_alarm(wait.code) {
+        if verdict(wait.code).is_alarm {
             visible.push((wait, cause));
         } else if free_slots > 0 {
             free_slots -= 1;

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_coordinator_core::state::alarms::is_alarm;
 use grayfin_coordinator_core::state::verdicts::{Cause, verdict};
 use grayfin_types::{
     CanaryState, Code, HostId, NodeAlias, Seq,
@@ -303,7 +302,7 @@ fn is_warning(why: &Reason) -> bool {
     let verdict = verdict(why.code);
     matches!(verdict.cause, Cause::Node | Cause::Site)
         || verdict.offers_rollback
-        || is_alarm(why.code)
+        || verdict.is_alarm
 }
 
 /// How many of the canary and its engines cannot write.

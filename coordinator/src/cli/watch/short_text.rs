@@ -1,6 +1,6 @@
 //! The texts of the short log. Routine details are left to `--verbose`; all else stays whole.
 
-use grayfin_coordinator_core::status_view::describe_waits;
+use grayfin_coordinator_core::{state::verdicts::verdict, status_view::describe_waits};
 use grayfin_types::{
     Code,
     events::{Event, EventBody},
@@ -17,17 +17,6 @@ const TEXT_COLUMNS: usize = 85;
 
 /// Waits whose text names chunks.
 const CHUNK_WAITS: [Code; 2] = [Code::ChunksRecovering, Code::ReplicasMissing];
-
-/// The other waits that a healthy restart brings.
-const RESTART_WAITS: [Code; 7] = [
-    Code::RecoveryRunning,
-    Code::LeaderUnclear,
-    Code::NotCaughtUp,
-    Code::GroupBehind,
-    Code::NodeProbed,
-    Code::AwaitsAdmission,
-    Code::Soaking,
-];
 
 /// Describes an event without its routine details.
 pub(super) fn describe_briefly(event: &Event) -> String {
@@ -81,8 +70,7 @@ pub(super) fn fit_waits(waits: &[Wait], to_line: impl Fn(&str) -> String) -> Str
     let mut parts = Vec::from_iter(waits.iter().map(describe));
     for shorten in [with_title, code_alone] {
         for (index, wait) in waits.iter().enumerate().rev() {
-            let is_routine = CHUNK_WAITS.contains(&wait.code) || RESTART_WAITS.contains(&wait.code);
-            if is_routine
+            if verdict(wait.code).is_routine
                 && join(&parts).width() > TEXT_COLUMNS
                 && let Some(part) = parts.get_mut(index)
             {
