@@ -9,6 +9,7 @@
 pub mod assessment;
 pub mod calendar;
 pub mod caveats;
+mod checks;
 pub mod cluster;
 pub mod edited_files;
 pub mod events;
@@ -48,11 +49,12 @@ pub mod vouch;
 pub mod ways_out;
 pub mod windows;
 
+pub use checks::CheckName;
 pub use ids::{
     ClusterId, FleetRolloutId, Generation, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber,
     RolloutId, Seq, Term, Token,
 };
-pub use names::{CanaryState, CheckName, ChunkState, ObjectKind, RaftGroupKind, VolumePurpose};
+pub use names::{CanaryState, ChunkState, ObjectKind, RaftGroupKind, VolumePurpose};
 pub use reason::Code;
 pub use remedy::Remedy;
 pub use rollout_kind::RolloutKind;

@@ -68,6 +68,7 @@ macro_rules! open_enum {
         }
     };
 }
+pub(crate) use open_enum;
 
 open_enum! {
     /// What a volume holds.
@@ -134,84 +135,5 @@ open_enum! {
         Plugin = "plugin",
         BatchJob = "batch_job",
         ScheduledJob = "scheduled_job",
-    }
-}
-
-open_enum! {
-    /// What a finding or an override is about. `Gate`, in the coordinator's core, describes the
-    /// checks.
-    CheckName {
-        CoordinatorState = "coordinator-state",
-        ClusterFree = "cluster-free",
-        LostRows = "lost-rows",
-        FailedVersion = "failed-version",
-        FailedHosts = "failed-hosts",
-        Partners = "partners",
-        AgentsConnected = "agents-connected",
-        LocksClosed = "holds-closed",
-        DebtsPaid = "debts-paid",
-        FactsFresh = "facts-fresh",
-        NodesClaimed = "nodes-claimed",
-        ConfigEqual = "config-equal",
-        HostChecks = "host-checks",
-        NodesUp = "nodes-up",
-        OtherTools = "other-tools",
-        Versions = "versions",
-        StaysUp = "stays-up",
-        Serves = "serves",
-        AcceptsWrites = "accepts-writes",
-        Admitted = "admitted",
-        Latency = "latency",
-        Subscriptions = "subscriptions",
-        Feeds = "feeds",
-        Replication = "replication",
-        StreamGraphs = "stream-graphs",
-        OldNodesServe = "old-nodes-serve",
-        SiteCheck = "site-check",
-        ServingElsewhere = "serving-elsewhere",
-        LeaderClear = "leader-clear",
-        ControllersCaughtUp = "controllers-caught-up",
-        ControllerQuorum = "controller-quorum",
-        RaftGroups = "raft-groups",
-        GroupsCaughtUp = "groups-caught-up",
-        ReplicaElsewhere = "replica-elsewhere",
-        PartitionCapacity = "partition-capacity",
-        ChunksSettled = "chunks-settled",
-        ReplicasWhole = "replicas-whole",
-        RecoveryIdle = "recovery-idle",
-        SameSoftware = "same-software",
-        Compat = "compat",
-        StartBlockers = "start-blockers",
-        Downgrade = "downgrade",
-        Rollback = "rollback",
-        Variant = "variant",
-        Package = "package",
-        Room = "room",
-        Plugins = "plugins",
-        EditedFiles = "edited-files",
-        SameNodes = "same-nodes",
-        Licence = "licence",
-        MemoryLoss = "memory-loss",
-        JobsDue = "jobs-due",
-        RecoveryWait = "recovery-wait",
-        ControllersEnd = "controllers-end",
-        FirstHost = "first-host",
-        NotBefore = "not-before",
-        Window = "window",
-        FleetRollout = "campaign",
-        Canary = "canary",
-
-        // Findings about the request or the coordinator, which no gate evaluates.
-        Configuration = "configuration",
-        Overrides = "overrides",
-        Coordinator = "coordinator",
-        Notifications = "notifications",
-        Hooks = "hooks",
-
-        // Overrides that name no gate.
-        /// Leaves out of the backup what it only should hold.
-        BackupShould = "backup-should",
-        /// Failed hosts go outside the maintenance windows, and healthy ones wait.
-        RepairWindow = "repair-window",
     }
 }

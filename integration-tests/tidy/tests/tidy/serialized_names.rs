@@ -119,7 +119,7 @@ fn macro_names(name: &str, tokens: TokenStream) -> Option<Vec<String>> {
     let is_string = |token: &str| token.starts_with('"');
     let select: &dyn Fn([&str; 3]) -> Option<String> = match name {
         "json" => &|[_, key, next]| (is_string(key) && next == ":").then(|| key.to_owned()),
-        "open_enum" | "codes" => &|[variant, sign, text]| {
+        "open_enum" | "checks" | "codes" => &|[variant, sign, text]| {
             (variant != "doc" && sign == "=" && is_string(text)).then(|| text.to_owned())
         },
         "steps" => &|[variant, first, second]| {

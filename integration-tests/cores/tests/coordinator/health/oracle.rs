@@ -83,6 +83,8 @@ impl HealthSite {
             _ => !impact.urgent && impact.serves.contains("Every node is up"),
         };
         require(is_true, format!("{truth:?}, but {impact:?}"))?;
+        let ways_out = self.world.status().ways_out;
+        require(ways_out.is_none_or(|it| it.urgent == impact.urgent), "the ways out disagree")?;
         require(
             !model.refuses_writes || !impact.serves.contains("writes continue"),
             &impact.serves,

@@ -88,7 +88,7 @@ fn starting_again_lists_and_covers_what_staging_found() {
     let first = world.state.rollouts.get_mut(&world.id).unwrap();
     let message = "it needs glibc 2.28. Update the system".to_owned();
     first.hosts.iter_mut().find(|it| it.host == host(2)).unwrap().staging =
-        StagingProgress::Failed { code: CODE, message };
+        StagingProgress::Failed { code: CODE, message, finding: "it needs glibc 2.28".to_owned() };
 
     assert!(plan_with(&mut world, &[], &request(CanarySpec::Off)).ready, "staging looks again");
     world.id = RolloutId::new("r2").unwrap();
