@@ -171,9 +171,9 @@ impl ChatService {
     /// Only the service's own success marker counts: a proxy's login page comes with 200, too.
     fn check_response(self, response: &WebhookResponse) -> Result<(), DeliveryError> {
         ensure_accepted(response)?;
-        let document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let document: Value = serde_json::from_str(&response.body).unwrap_or_default();
         let code = match self {
-            Self::Slack if response.body.trim_ascii() == b"ok" => Some(0),
+            Self::Slack if response.body.trim() == "ok" => Some(0),
             Self::Slack => None,
             Self::DingTalk | Self::WeCom => integer_field(&document, "errcode"),
             Self::Feishu => {
@@ -297,7 +297,7 @@ pub(super) fn ensure_accepted(response: &WebhookResponse) -> Result<(), Delivery
         return Err(DeliveryError { retry, ..response_error(why, response) });
     }
 
-    let document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let document: Value = serde_json::from_str(&response.body).unwrap_or_default();
     // Other services send `"code": 200` for success, so only Feishu's own codes count here.
     let feishu_code =
         integer_field(&document, "code").filter(|code| matches!(code, 9499 | 19000..20000));
@@ -342,7 +342,7 @@ fn rate_limit_error(default_delay: Duration, response: &WebhookResponse) -> Deli
 
 /// Keeps the response body apart from the reason: it may echo a secret from the URL.
 fn response_error(why: String, response: &WebhookResponse) -> DeliveryError {
-    let body = String::from_utf8_lossy(&response.body).replace(char::is_control, " ");
+    let body = response.body.replace(char::is_control, " ");
     DeliveryError {
         output: grayfin_types::text::truncate_foreign(body.trim()).into_owned(),
         ..why.into()

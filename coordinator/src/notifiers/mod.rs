@@ -397,9 +397,6 @@ impl RawChatConfig {
         let address = WebhookUrl::new(&self.url, "token_file").map_err(field_error("url"))?;
         let proxy = self.proxy.as_deref().map(|url| WebhookUrl::new(url, "proxy_login_file"));
         let proxy = proxy.transpose().map_err(field_error("proxy"))?;
-        if proxy.as_ref().is_some_and(WebhookUrl::is_secure) {
-            return Err(field_error("proxy")("must begin with `http://`".to_owned()));
-        }
         if proxy.is_none() && self.proxy_login_file.is_some() {
             return Err(field_error("proxy")(
                 "is missing: `proxy_login_file` is for it".to_owned(),

@@ -1,31 +1,21 @@
 //! One POST of a document, over TLS or without, directly or through a proxy.
 
 use std::{
+    error::Error,
     fmt,
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use data_encoding::BASE64;
-use grayfin_proto::{clock::system_ms, dial};
-use http_body_util::{BodyExt, Limited};
-use hyper::{
-    Request, Response, StatusCode, Uri,
-    body::Incoming,
-    client::conn::http1,
-    header::{
-        AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
-    },
-    http::request::Builder,
+use grayfin_proto::{client::error_chain, clock::system_ms, documents};
+use reqwest::{
+    Client, Proxy, Response, StatusCode, Url,
+    header::{CONTENT_TYPE, RETRY_AFTER},
+    redirect,
 };
-use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    task::JoinSet,
-};
-use tokio_rustls::TlsConnector;
+use rustls::{ClientConfig, RootCertStore};
 
 use crate::notifiers::{load_root_certificates, read_secret, tls_hint};
 
@@ -34,12 +24,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// A webhook URL. Its path and query may hold a secret, and are never shown.
 #[derive(Clone)]
-pub(super) struct WebhookUrl {
-    uri: Uri,
-    host: String,
-    port: u16,
-    secure: bool,
-}
+pub(super) struct WebhookUrl(Url);
 
 impl fmt::Debug for WebhookUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -51,32 +36,25 @@ impl WebhookUrl {
     /// Validates a URL. Errors never quote the URL, which may contain a secret. `login` is the
     /// configuration key to suggest if the URL contains a password.
     pub(super) fn new(url: &str, login: &str) -> Result<Self, String> {
-        let uri: Uri = url.parse().map_err(|_| "is not a URL".to_owned())?;
-        let secure = match uri.scheme_str() {
-            Some("https") => true,
-            Some("http") => false,
-            Some(_) | None => return Err("must begin with `https://` or `http://`".to_owned()),
-        };
-        if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) {
+        let url = Url::parse(url).map_err(|_| "is not a URL".to_owned())?;
+        if !matches!(url.scheme(), "https" | "http") {
+            return Err("must begin with `https://` or `http://`".to_owned());
+        }
+        if !url.username().is_empty() || url.password().is_some() {
             return Err(format!("has a password in it: use `{login}`"));
         }
-
-        // An IPv6 address is bracketed in a URL, but nowhere else.
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        if host.is_empty() {
-            return Err("names no host".to_owned());
-        }
-        let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
-        Ok(Self { uri, host, port, secure })
+        Ok(Self(url))
     }
 
     /// Host and port, without the secret parts.
     pub(super) fn name(&self) -> String {
-        format!("{}:{}", self.uri.host().unwrap_or_default(), self.port)
+        let port = self.0.port_or_known_default().unwrap_or_default();
+        format!("{}:{port}", self.0.host_str().unwrap_or_default())
     }
 
-    pub(super) const fn is_secure(&self) -> bool {
-        self.secure
+    fn is_loopback(&self) -> bool {
+        let host = self.0.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
     }
 }
 
@@ -95,7 +73,7 @@ pub(crate) struct Webhook {
 #[derive(Debug)]
 pub(super) struct WebhookResponse {
     pub(super) status: StatusCode,
-    pub(super) body: Vec<u8>,
+    pub(super) body: String,
     pub(super) retry_after: Option<Duration>,
 }
 
@@ -108,9 +86,6 @@ fn parse_retry_after(value: &str, now_ms: u64) -> Option<Duration> {
     Some(Duration::from_secs(seconds.clamp(1, 3_600)))
 }
 
-/// The tasks that drive a request's connections; dropping the set aborts them.
-type ConnectionTasks = JoinSet<Result<(), hyper::Error>>;
-
 impl Webhook {
     /// Posts a document, appending `query` to the URL's query. The caller must set a timeout.
     pub(super) async fn post(
@@ -118,111 +93,88 @@ impl Webhook {
         query: &str,
         document: String,
     ) -> Result<WebhookResponse, String> {
-        let request = self.build_request(query, document).await?;
-        let first_hop = self.proxy.as_ref().unwrap_or(&self.address);
-        let stream = dial::connect((first_hop.host.as_str(), first_hop.port)).await;
-        let stream = stream.map_err(|e| match &self.proxy {
-            Some(proxy) => format!("the proxy {} cannot be reached: {e}", proxy.name()),
-            None => format!("it cannot be reached: {e}"),
-        })?;
-        self.post_over(stream, request).await
-    }
-
-    async fn post_over(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        request: Request<String>,
-    ) -> Result<WebhookResponse, String> {
-        let mut tasks = ConnectionTasks::new();
-        let response = if !self.address.secure {
-            send(stream, request, &mut tasks).await?
-        } else if self.proxy.is_some() {
-            let tunnel = self.open_tunnel(stream, &mut tasks).await?;
-            send(self.connect_tls(tunnel).await?, request, &mut tasks).await?
-        } else {
-            send(self.connect_tls(stream).await?, request, &mut tasks).await?
-        };
-
-        let status = response.status();
-        let retry_after = response.headers().get(RETRY_AFTER);
-        let retry_after =
-            retry_after.and_then(|it| parse_retry_after(it.to_str().ok()?, system_ms()));
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-        Ok(WebhookResponse {
-            status,
-            retry_after,
-            body: body.map(|collected| collected.to_bytes().into()).unwrap_or_default(),
-        })
-    }
-
-    /// Opens a CONNECT tunnel, so that the proxy sees neither the URL's secret nor the
-    /// notification.
-    async fn open_tunnel(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        tasks: &mut ConnectionTasks,
-    ) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + 'static, String> {
-        let target = self.address.name();
-        let request = self.add_proxy_auth(Request::connect(&target).header(HOST, &target)).await?;
-        let request = request.body(String::new()).map_err(|e| e.to_string())?;
-        let response = send(stream, request, tasks).await.map_err(|e| format!("the proxy: {e}"))?;
-        let status = response.status();
-        if !status.is_success() {
-            return Err(format!("the proxy answered {}{}", status.as_u16(), status_hint(status)));
-        }
-        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|e| format!("the proxy: {e}"))
-    }
-
-    async fn add_proxy_auth(&self, request: Builder) -> Result<Builder, String> {
-        let Some(file) = &self.proxy_login else { return Ok(request) };
-        let login = BASE64.encode(read_secret("proxy_login_file", file).await?.as_bytes());
-        Ok(request.header(PROXY_AUTHORIZATION, format!("Basic {login}")))
-    }
-
-    async fn connect_tls<S: AsyncRead + AsyncWrite + Unpin>(
-        &self,
-        stream: S,
-    ) -> Result<tokio_rustls::client::TlsStream<S>, String> {
-        let connector = TlsConnector::from(Arc::new(tls_config(self.ca.as_deref()).await?));
-        let name = ServerName::try_from(self.address.host.clone()).map_err(|e| e.to_string())?;
-        connector.connect(name, stream).await.map_err(|e| {
-            let e = e.to_string();
-            format!("no TLS with it: {}", tls_hint(&e).unwrap_or(&e))
-        })
-    }
-
-    async fn build_request(
-        &self,
-        query: &str,
-        document: String,
-    ) -> Result<Request<String>, String> {
-        let uri = &self.address.uri;
-        let authority = uri.authority().map(|it| it.as_str()).unwrap_or_default();
-        let mut target = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+        let mut url = self.address.0.clone();
         if !query.is_empty() {
-            target = format!("{target}{}{query}", if uri.query().is_some() { '&' } else { '?' });
+            let queries = Vec::from_iter(self.address.0.query().into_iter().chain([query]));
+            url.set_query(Some(&queries.join("&")));
         }
 
-        let mut request = Request::post(&target);
-        // Plain HTTP uses no tunnel, so the proxy needs its login and the absolute URL here.
-        if self.proxy.is_some() && !self.address.secure {
-            request =
-                self.add_proxy_auth(request.uri(format!("http://{authority}{target}"))).await?;
-        }
+        let mut request = self.client().await?.post(url);
         if let Some(file) = &self.token {
-            let token = read_secret("token_file", file).await?;
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            request = request.bearer_auth(read_secret("token_file", file).await?);
         }
+        let request = request.header(CONTENT_TYPE, "application/json; charset=utf-8");
+        let response = request.body(document).send().await.map_err(|e| self.describe_error(e))?;
 
-        request
-            .header(HOST, authority)
-            .header(CONTENT_TYPE, "application/json; charset=utf-8")
-            .header(USER_AGENT, concat!("grayfin/", env!("CARGO_PKG_VERSION")))
-            .header(CONNECTION, "close")
-            .body(document)
-            // The original error is dropped, because it could reveal a secret header.
-            .map_err(|_| "the token has characters that a header cannot have".to_owned())
+        let retry_after = response.headers().get(RETRY_AFTER);
+        Ok(WebhookResponse {
+            status: response.status(),
+            retry_after: retry_after
+                .and_then(|it| parse_retry_after(it.to_str().ok()?, system_ms())),
+            body: read_body(response).await.unwrap_or_default(),
+        })
     }
+
+    /// Built for each message, so that changed certificates and logins count at once.
+    async fn client(&self) -> Result<Client, String> {
+        let needs_tls = self.proxy.iter().chain([&self.address]).any(|it| it.0.scheme() == "https");
+        let mut builder = Client::builder()
+            .tls_backend_preconfigured(tls_config(self.ca.as_deref(), needs_tls).await?)
+            .user_agent(concat!("grayfin/", env!("CARGO_PKG_VERSION")))
+            // After a 302 the POST would become a GET, which succeeds and delivers nothing.
+            .redirect(redirect::Policy::none());
+
+        if let Some(url) = &self.proxy {
+            let mut proxy = Proxy::all(url.0.clone()).map_err(|e| self.describe_error(e))?;
+            if let Some(file) = &self.proxy_login {
+                let login = read_secret("proxy_login_file", file).await?;
+                let (user, password) = login.split_once(':').unwrap_or((&login, ""));
+                proxy = proxy.basic_auth(user, password);
+            }
+            builder = builder.proxy(proxy);
+        } else if self.address.is_loopback() {
+            // The environment's proxy would get the token, and reach its own machine.
+            builder = builder.no_proxy();
+        }
+        builder.build().map_err(|e| self.describe_error(e))
+    }
+
+    fn describe_error(&self, error: reqwest::Error) -> String {
+        if error.is_builder() && self.token.is_some() {
+            return "the token has characters that a header cannot have".to_owned();
+        }
+        let is_connect = error.is_connect();
+        let error = error.without_url();
+        let chain = error_chain(&error);
+        let causes = std::iter::successors(Some::<&dyn Error>(&error), |it| (*it).source());
+        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+
+        if let Some(hint) = tls_hint(&chain) {
+            format!("no TLS with it: {hint}")
+        } else if !is_connect {
+            format!("the connection broke: {cause}")
+        } else if chain.contains("proxy authorization required") {
+            format!(
+                "the proxy answered 407{}",
+                status_hint(StatusCode::PROXY_AUTHENTICATION_REQUIRED)
+            )
+        } else if let Some(proxy) = &self.proxy {
+            format!("it cannot be reached through the proxy {}: {cause}", proxy.name())
+        } else {
+            format!("it cannot be reached: {cause}")
+        }
+    }
+}
+
+async fn read_body(mut response: Response) -> Option<String> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.ok()? {
+        body.extend(chunk);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return None;
+        }
+    }
+    Some(documents::decode(&body).text)
 }
 
 /// The remedy for an HTTP status, as a sentence suffix.
@@ -236,9 +188,11 @@ pub(super) fn status_hint(status: StatusCode) -> &'static str {
     }
 }
 
-async fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, String> {
+async fn tls_config(ca: Option<&Path>, needs_roots: bool) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(load_root_certificates(ca).await?);
+    if needs_roots {
+        roots.add_parsable_certificates(load_root_certificates(ca).await?);
+    }
     let provider = Arc::new(grayfin_proto::certificate_files::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
@@ -247,29 +201,13 @@ async fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, String> {
     Ok(config)
 }
 
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<String>,
-    tasks: &mut ConnectionTasks,
-) -> Result<Response<Incoming>, String> {
-    let connection_error = |e: hyper::Error| format!("the connection broke: {e}");
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(connection_error)?;
-    tasks.spawn(connection.with_upgrades());
-    sender.send_request(request).await.map_err(connection_error)
-}
-
 #[cfg(test)]
 mod tests {
-    use grayfin_proto::{
-        COORDINATOR_NAME,
-        certificates::{self, Identity},
+    use rustls::{ServerConfig, pki_types::PrivateKeyDer};
+    use tokio::{
+        io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
     };
-    use rustls::{
-        ServerConfig,
-        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    };
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
@@ -281,12 +219,13 @@ mod tests {
         assert_eq!(values.map(seconds), [Some(30), Some(1), Some(3_600), Some(120), None]);
     }
 
-    /// A server with a certificate of this CA, which is made.
+    /// A server whose certificate is written to `ca`.
     fn acceptor(ca: &Path) -> TlsAcceptor {
-        certificates::create_ca(ca).unwrap();
-        certificates::issue(ca, &Identity::Coordinator(1), &ca.join("server")).unwrap();
-        let certificate = CertificateDer::from_pem_file(ca.join("server.pem")).unwrap();
-        let key = PrivateKeyDer::from_pem_file(ca.join("server.key")).unwrap();
+        let names = ["127.0.0.1", "chat.example"].map(str::to_owned);
+        let identity = rcgen::generate_simple_self_signed(names).unwrap();
+        std::fs::write(ca, identity.cert.pem()).unwrap();
+        let certificate = identity.cert.der().clone();
+        let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
         let provider = Arc::new(grayfin_proto::certificate_files::crypto_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -305,46 +244,135 @@ mod tests {
         String::from_utf8(said).ok()
     }
 
+    async fn listen() -> (TcpListener, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        (listener, address)
+    }
+
+    fn webhook(url: &str) -> Webhook {
+        let address = WebhookUrl::new(url, "").unwrap();
+        Webhook { address, token: None, ca: None, proxy: None, proxy_login: None }
+    }
+
+    /// Reads one request, and returns it.
+    async fn answer(
+        mut stream: impl AsyncRead + AsyncWriteExt + Unpin,
+        response: &[u8],
+    ) -> Option<String> {
+        let request = read_to(&mut stream, b"{}").await?;
+        stream.write_all(response).await.unwrap();
+        stream.shutdown().await.unwrap();
+        Some(request)
+    }
+
+    const NO_CONTENT: &[u8] = b"HTTP/1.1 204 No Content\r\n\r\n";
+
     #[tokio::test]
     async fn secrets_are_sent_only_to_whom_the_given_authority_knows_and_not_to_a_proxy() {
         let dir = tempfile::tempdir().unwrap();
-        let (ours, other) = (dir.path().join("ours"), dir.path().join("other"));
-        let (acceptor, token, login) =
-            (acceptor(&ours), dir.path().join("token"), dir.path().join("login"));
-        certificates::create_ca(&other).unwrap();
+        let [ours, other, token, login] =
+            ["ours", "other", "token", "login"].map(|it| dir.path().join(it));
+        acceptor(&other);
+        let acceptor = acceptor(&ours);
         std::fs::write(&token, "\u{feff}s3cret\r\n").unwrap();
         std::fs::write(&login, "ann:open").unwrap();
-        let url = format!("https://{COORDINATOR_NAME}/hook?key=s3cret");
-        for (ca, known, proxy) in
+
+        for (ca, is_known, has_proxy) in
             [(&ours, true, false), (&other, false, false), (&ours, true, true)]
         {
+            let (listener, address) = listen().await;
+            let host = if has_proxy { "chat.example" } else { &address };
             let webhook = Webhook {
-                address: WebhookUrl::new(&url, "").unwrap(),
                 token: Some(token.clone()),
-                ca: Some(ca.join("ca.pem")),
-                proxy: proxy.then(|| WebhookUrl::new("http://proxy:3128", "").unwrap()),
-                proxy_login: proxy.then(|| login.clone()),
+                ca: Some(ca.clone()),
+                proxy: has_proxy
+                    .then(|| WebhookUrl::new(&format!("http://{address}"), "").unwrap()),
+                proxy_login: has_proxy.then(|| login.clone()),
+                ..webhook(&format!("https://{host}/hook?key=s3cret"))
             };
-            let (here, mut there) = duplex(64 << 10);
             let site = async {
-                if proxy {
-                    let asked = read_to(&mut there, b"\r\n\r\n").await.unwrap();
-                    assert!(asked.starts_with(&format!("CONNECT {COORDINATOR_NAME}:443 ")));
-                    assert!(asked.contains("Basic YW5uOm9wZW4=") && !asked.contains("s3cret"));
-                    there.write_all(b"HTTP/1.1 200 Established\r\n\r\n").await.unwrap();
+                let (mut stream, _) = listener.accept().await.unwrap();
+                if has_proxy {
+                    let request = read_to(&mut stream, b"\r\n\r\n").await.unwrap();
+                    assert!(request.starts_with("CONNECT chat.example:443 "));
+                    assert!(request.contains("Basic YW5uOm9wZW4=") && !request.contains("s3cret"));
+                    stream.write_all(b"HTTP/1.1 200 Established\r\n\r\n").await.unwrap();
                 }
-                let mut stream = acceptor.accept(there).await.ok()?;
-                let said = read_to(&mut stream, b"{}").await?;
-                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
-                stream.flush().await.unwrap();
-                Some(said)
+                answer(acceptor.accept(stream).await.ok()?, NO_CONTENT).await
             };
-            let request = webhook.build_request("a=b", "{}".to_owned()).await.unwrap();
-            let (heard, sent) = tokio::join!(site, webhook.post_over(here, request));
-            assert_eq!((heard.is_some(), sent.is_ok()), (known, known), "{sent:?}");
-            assert!(heard.is_none_or(|heard| heard.starts_with("POST /hook?key=s3cret&a=b ")
-                && heard.contains("Bearer s3cret\r\n")
-                && !heard.contains("Basic")));
+
+            let (request, result) = tokio::join!(site, webhook.post("a=b", "{}".to_owned()));
+            assert_eq!((request.is_some(), result.is_ok()), (is_known, is_known), "{result:?}");
+            assert!(
+                result.err().is_none_or(|it| it.contains("certificate") && !it.contains("s3cret"))
+            );
+            assert!(request.is_none_or(|it| it.starts_with("POST /hook?key=s3cret&a=b ")
+                && it.contains("Bearer s3cret\r\n")
+                && !it.contains("Basic")));
         }
+    }
+
+    /// Runs again in a process of its own, which has the variable.
+    #[tokio::test]
+    async fn the_environments_proxy_is_used_but_not_for_loopback() {
+        if std::env::var_os("GRAYFIN_TEST_PROXY").is_some() {
+            let (listener, address) = listen().await;
+            let site = async { answer(listener.accept().await.unwrap().0, NO_CONTENT).await };
+            let local = webhook(&format!("http://{address}/"));
+            tokio::join!(site, local.post("", "{}".to_owned())).1.unwrap();
+            webhook("http://chat.invalid/hook").post("", "{}".to_owned()).await.unwrap();
+            return;
+        }
+
+        let (listener, address) = listen().await;
+        let mut child = tokio::process::Command::new(std::env::current_exe().unwrap());
+        child.arg("the_environments_proxy_is_used").env_clear().kill_on_drop(true);
+        child.env("GRAYFIN_TEST_PROXY", "1").env("HTTP_PROXY", format!("http://{address}"));
+        let proxy = async {
+            let request = answer(listener.accept().await.unwrap().0, NO_CONTENT).await.unwrap();
+            assert!(request.starts_with("POST http://chat.invalid/hook "), "{request}");
+        };
+        let both = async { tokio::join!(proxy, child.output()).1.unwrap() };
+        let output = tokio::time::timeout(Duration::from_mins(1), both).await.unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    #[tokio::test]
+    async fn a_proxy_may_have_tls_and_is_named_if_it_wants_a_login() {
+        let ca = tempfile::NamedTempFile::new().unwrap();
+        let acceptor = acceptor(ca.path());
+        let (listener, address) = listen().await;
+        let webhook = Webhook {
+            ca: Some(ca.path().to_owned()),
+            proxy: Some(WebhookUrl::new(&format!("https://{address}"), "").unwrap()),
+            ..webhook("https://chat.example/s3cret")
+        };
+        let proxy = async {
+            let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+            read_to(&mut stream, b"\r\n\r\n").await.unwrap();
+            stream.write_all(b"HTTP/1.1 407 Login\r\n\r\n").await.unwrap();
+            stream.shutdown().await.unwrap();
+        };
+
+        let ((), result) = tokio::join!(proxy, webhook.post("", "{}".to_owned()));
+        assert_eq!(
+            result.unwrap_err(),
+            "the proxy answered 407: it wants the right `proxy_login_file`"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_url_is_encoded_a_gbk_reply_is_decoded_and_no_redirect_is_followed() {
+        let (listener, address) = listen().await;
+        let webhook = webhook(&format!("http://{address}/告警?to=a b"));
+        let response = b"HTTP/1.1 302 Found\r\nlocation: /other\r\n\
+                         content-type: text/plain; charset=GBK\r\n\r\n\xb4\xed\xce\xf3";
+        let site = async { answer(listener.accept().await.unwrap().0, response).await.unwrap() };
+
+        let (request, response) = tokio::join!(site, webhook.post("", "{}".to_owned()));
+        assert!(request.starts_with("POST /%E5%91%8A%E8%AD%A6?to=a%20b "), "{request}");
+        let response = response.unwrap();
+        assert_eq!((response.status, response.body.as_str()), (StatusCode::FOUND, "错误"));
     }
 }

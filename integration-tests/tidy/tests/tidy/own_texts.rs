@@ -1,6 +1,8 @@
 //! Our texts are for people: code that searches one breaks when it is reworded. Only the translator
 //! and the readers of stored data in `legacy` may.
 
+#![expect(clippy::wildcard_enum_match_arm, reason = "syn has dozens of kinds of each node")]
+
 use std::collections::BTreeSet;
 
 use syn::{
@@ -36,8 +38,8 @@ const SEARCHES: [&str; 10] = [
 const DEDUPLICATORS: [&str; 4] =
     ["merged_remedies", "is_shown_above", "prefix_address", "render_unreachable"];
 
-/// These read the errors of tonic.
-const FOREIGN_READERS: [&str; 1] = ["too_large"];
+/// These read the errors of tonic and clap, and the name of the vendor's zip.
+const FOREIGN_READERS: [&str; 3] = ["too_large", "to_usage_error", "parse_name"];
 
 /// The field or variable that an expression is a view of, and whether it is a field.
 fn origin(expression: &Expr) -> Option<(String, bool)> {
@@ -194,9 +196,14 @@ fn matched_phrase(line: &str) -> Option<&str> {
     literals.find(|it| it.split(' ').filter(|word| word.contains(char::is_alphabetic)).count() > 1)
 }
 
-/// Those of tonic, the kernel and the standard library.
-const FOREIGN_PHRASES: [&str; 4] =
-    ["too large: ", "/32 host LOCAL", "valid UTF-8", "No space left on device"];
+/// Those of tonic, hyper, the kernel and the standard library.
+const FOREIGN_PHRASES: [&str; 5] = [
+    "proxy authorization required",
+    "too large: ",
+    "/32 host LOCAL",
+    "valid UTF-8",
+    "No space left on device",
+];
 
 /// These crates never talk to DolphinDB, so any other phrase that they look for is ours.
 #[test]
