@@ -404,4 +404,17 @@ a    what it means
 ";
         assert_eq!(render_page(text, 34).render(false), expected);
     }
+
+    #[test]
+    fn an_escaped_bar_stays_in_its_cell_and_a_long_first_column_in_its_place() {
+        let page = "| option | what |\n|---|---|\n| `--edited-files keep\\|replace` | a choice |\n";
+        assert_eq!(
+            render_page(page, 80).render(false),
+            "option                         what\n`--edited-files keep|replace`  a choice\n"
+        );
+
+        let page =
+            format!("| from, to | needs |\n|---|---|\n| {} | below |\n", "a version ".repeat(9));
+        assert!(render_page(&page, 30).render(false).starts_with("from, to"));
+    }
 }

@@ -1,157 +1,117 @@
-//! Renders a page of the manual on a terminal. Supports only the subset of Markdown that `docs`
-//! uses.
+//! Renders a page of the manual on a terminal.
+
+use std::mem::take;
+
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 use crate::cli::text::{TableRow, Text, Tone};
 
 pub(super) fn render_page(markdown: &str, width: usize) -> Text {
-    let mut page = MarkdownRenderer { out: Text::default(), width, block: MarkdownBlock::None };
-    let mut is_fenced = false;
-    for line in markdown.lines() {
-        if line.trim_start().starts_with("```") {
-            page.flush_block();
-            is_fenced = !is_fenced;
-        } else if is_fenced {
-            page.out.line(Tone::Plain, format!("    {line}"));
-        } else {
-            page.push_line(line);
+    let mut page = MarkdownRenderer { width, ..MarkdownRenderer::default() };
+    for (event, range) in Parser::new_ext(markdown, Options::ENABLE_TABLES).into_offset_iter() {
+        if let Event::Start(
+            Tag::Paragraph | Tag::Heading { .. } | Tag::CodeBlock(_) | Tag::Table(_) | Tag::Item,
+        ) = event
+        {
+            page.flush(Tone::Plain);
+            let before = markdown.get(..range.start).unwrap_or_default();
+            if before.trim_end_matches(' ').ends_with("\n\n") {
+                page.out.blank_line();
+            }
         }
+        page.push(event);
     }
-    page.flush_block();
     page.out
 }
 
-/// The kind of Markdown block that is being rendered.
-enum MarkdownBlock {
-    None,
-    /// A paragraph or an item of a list: its label and its text.
-    Paragraph(String, String),
-    Rows(Vec<TableRow>),
-    Code,
-}
-
-/// Renders a page of the manual for the terminal.
+#[derive(Default)]
 struct MarkdownRenderer {
     out: Text,
     width: usize,
-    block: MarkdownBlock,
+    /// That of the open paragraph, heading, cell or code block.
+    text: String,
+    /// What goes before it: the marker of an item, or its indentation.
+    label: String,
+    /// For each open list, the next item's number if it has numbers, and its indentation.
+    lists: Vec<(Option<u64>, usize)>,
+    /// Where the open link begins in `text`, and its target.
+    link: (usize, String),
+    cells: Vec<String>,
+    rows: Vec<TableRow>,
 }
 
 impl MarkdownRenderer {
-    fn push_line(&mut self, line: &str) {
-        let text = line.trim_start();
-        let indent = line.len() - text.len();
-        if text.is_empty() {
-            self.flush_block();
-            self.out.blank_line();
-        } else if let Some(title) = text.strip_prefix('#') {
-            self.flush_block();
-            self.out.paragraph(
-                Tone::Title,
-                "",
-                &strip_markup(title.trim_start_matches('#')),
-                self.width,
-            );
-        } else if let Some(cells) = text.strip_prefix('|') {
-            self.push_row(cells.trim_end().trim_end_matches('|'));
-        } else if indent >= 4 && matches!(self.block, MarkdownBlock::None | MarkdownBlock::Code) {
-            self.block = MarkdownBlock::Code;
-            self.out.line(Tone::Plain, line);
-        } else if let Some((label, text)) = split_list_item(text) {
-            self.flush_block();
-            let label = format!("{:indent$}{label}", "");
-            self.block = MarkdownBlock::Paragraph(label, text.to_owned());
-        } else if let MarkdownBlock::Paragraph(_, paragraph) = &mut self.block {
-            paragraph.push(' ');
-            paragraph.push_str(text);
-        } else {
-            self.flush_block();
-            self.block = MarkdownBlock::Paragraph(" ".repeat(indent), text.to_owned());
+    fn push(&mut self, event: Event<'_>) {
+        if let Event::Start(tag) = event {
+            self.open(tag);
+        } else if let Event::End(tag) = event {
+            self.close(tag);
+        } else if let Event::Code(code) = event {
+            self.text.extend(["`", &code, "`"]);
+        } else if let Event::Text(text) | Event::InlineHtml(text) = event {
+            self.text.push_str(&text);
+        } else if matches!(event, Event::SoftBreak | Event::HardBreak) {
+            self.text.push(' ');
         }
     }
 
-    fn push_row(&mut self, line: &str) {
-        // The separator between a table's header and body.
-        if line.chars().all(|letter| "-|: ".contains(letter)) {
-            return;
-        }
-
-        let cells: Vec<String> = line.split('|').map(|cell| strip_markup(cell.trim())).collect();
-        let is_header = !matches!(self.block, MarkdownBlock::Rows(_));
-        let tone = if is_header { Tone::Title } else { Tone::Plain };
-        if is_header {
-            self.flush_block();
-            self.block = MarkdownBlock::Rows(Vec::new());
-        }
-        if let MarkdownBlock::Rows(rows) = &mut self.block {
-            rows.push(TableRow::from_cells(tone, cells));
+    fn open(&mut self, tag: Tag<'_>) {
+        if let Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. } = &tag {
+            self.link = (self.text.len(), dest_url.to_string());
+        } else if let Tag::List(first) = tag {
+            self.flush(Tone::Plain);
+            self.lists.push((first, self.label.len()));
+        } else if let (Tag::Item, Some((number, indent))) = (tag, self.lists.last_mut()) {
+            let marker = number.map_or_else(|| "- ".to_owned(), |it| format!("{it}. "));
+            self.label = " ".repeat(*indent) + &marker;
+            *number = number.map(|it| it + 1);
         }
     }
 
-    /// Renders the pending block.
-    fn flush_block(&mut self) {
-        match std::mem::replace(&mut self.block, MarkdownBlock::None) {
-            MarkdownBlock::None | MarkdownBlock::Code => {}
-            MarkdownBlock::Paragraph(label, text) => {
-                self.out.paragraph(Tone::Plain, &label, &strip_markup(&text), self.width);
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a terminal shows no other markup")]
+    fn close(&mut self, tag: TagEnd) {
+        match tag {
+            TagEnd::Heading(_) => self.flush(Tone::Title),
+            TagEnd::Paragraph | TagEnd::Item => self.flush(Tone::Plain),
+            TagEnd::List(_) => {
+                self.label = " ".repeat(self.lists.pop().map_or(0, |(_, indent)| indent));
             }
-            MarkdownBlock::Rows(rows) => {
-                let column_size = |column: usize| -> usize {
-                    rows.iter().filter_map(|row| row.cells.get(column)).map(String::len).sum()
-                };
-                let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
-                let widest = (0..columns).max_by_key(|column| column_size(*column)).unwrap_or(0);
-                self.out.table(&rows, widest, self.width);
+            TagEnd::CodeBlock => {
+                for line in take(&mut self.text).lines() {
+                    self.out.line(Tone::Plain, format!("    {}{line}", self.label));
+                }
             }
+            TagEnd::Link | TagEnd::Image => {
+                let name = self.text.split_off(self.link.0);
+                self.text.push_str(&render_link(&name, &self.link.1));
+            }
+            TagEnd::TableCell => self.cells.push(take(&mut self.text)),
+            TagEnd::TableHead | TagEnd::TableRow => {
+                let tone = if tag == TagEnd::TableHead { Tone::Title } else { Tone::Plain };
+                self.rows.push(TableRow::from_cells(tone, take(&mut self.cells)));
+            }
+            TagEnd::Table => self.flush_table(),
+            _ => {}
         }
     }
-}
 
-/// Splits a list item's marker from its text.
-fn split_list_item(text: &str) -> Option<(&str, &str)> {
-    let end = text.find(' ')? + 1;
-    let (mark, rest) = text.split_at_checked(end)?;
-    let number = mark.trim_end().strip_suffix('.');
-    let is_numbered =
-        number.is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
-    (mark == "- " || is_numbered).then_some((mark, rest))
-}
-
-/// Removes markup that only a browser renders. A link to another page keeps its text, and gets the
-/// command that prints it.
-fn strip_markup(text: &str) -> String {
-    let mut out = String::new();
-    let mut rest = text.trim();
-    while let Some((before, link)) = rest.split_once('[') {
-        out.push_str(before);
-        let Some((name, target, after)) = split_link(link) else {
-            out.push('[');
-            rest = link;
-            continue;
+    fn flush_table(&mut self) {
+        let rows = take(&mut self.rows);
+        let column_size = |column: &usize| -> usize {
+            rows.iter().filter_map(|row| row.cells.get(*column)).map(String::len).sum()
         };
-
-        out.push_str(&render_link(name, target));
-        rest = after;
+        let columns = rows.first().map_or(0, |header| header.cells.len());
+        // A long text may go below its row. That of the first column would leave its row nameless.
+        let widest = (1..columns).max_by_key(column_size).unwrap_or(0);
+        self.out.table(&rows, widest, self.width);
     }
-    out.push_str(rest);
 
-    strip_emphasis(&out)
-}
-
-/// Removes asterisks, except in code.
-fn strip_emphasis(text: &str) -> String {
-    // The parts with an odd index are between backticks.
-    let parts = text.split('`').enumerate();
-    let parts: Vec<String> = parts
-        .map(|(index, part)| if index % 2 == 0 { part.replace('*', "") } else { part.to_owned() })
-        .collect();
-    parts.join("`")
-}
-
-/// Splits what follows a link's opening bracket into its name, its target, and the text after it.
-fn split_link(link: &str) -> Option<(&str, &str, &str)> {
-    let (name, rest) = link.split_once("](")?;
-    let (target, after) = rest.split_once(')')?;
-    Some((name, target, after))
+    fn flush(&mut self, tone: Tone) {
+        if !self.text.is_empty() {
+            self.out.paragraph(tone, &self.label, &take(&mut self.text), self.width);
+            self.label = " ".repeat(self.label.len());
+        }
+    }
 }
 
 /// Renders the link `[name](target)` for a terminal.
