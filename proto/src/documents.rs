@@ -6,8 +6,9 @@ mod file;
 use grayfin_types::reason::{HasReasons, Reason};
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(crate) use self::encoding::guess_encoding;
 pub use self::{
-    encoding::{DecodedText, decode, misread_gbk},
+    encoding::{DecodedText, decode},
     file::{FILE_MAX, read_file, read_limited, read_text_file, toml_hint},
 };
 use crate::v1::Document;
@@ -150,14 +151,14 @@ mod tests {
             ("UTF-8 with a mark", [b"\xef\xbb\xbf", SAID.as_bytes()].concat(), false),
             ("UTF-16 LE", [b"\xff\xfe", &little[..]].concat(), false),
             ("UTF-16 BE", [b"\xfe\xff", &big[..]].concat(), false),
-            ("UTF-16 LE without a mark", little, false),
-            ("UTF-16 BE without a mark", big, false),
             ("GBK", gbk, true),
         ] {
             assert_eq!(decode(&bytes), DecodedText { text: SAID.to_owned(), guessed }, "{name}");
         }
         assert_eq!(decode(b""), DecodedText::default());
-        assert_eq!(decode(b"a=1\rb=2\r").text, "a=1\nb=2\n");
-        assert_eq!(decode(b"\0").text, "\0", "one zero is no encoding");
+        assert_eq!(decode(b"a=1\rb=2\r").with_line_feeds().text, "a=1\nb=2\n");
+        for word in ["是", "行情", "生产环境", "# 数据节点", "dir=/数据/一楼"] {
+            assert_eq!(decode(&encoding_rs::GBK.encode(word).0).text, word);
+        }
     }
 }

@@ -269,15 +269,6 @@ fn find_warnings(raw: &RawFleet) -> Vec<(String, String)> {
                 ));
             }
         }
-
-        for text in cluster.labels.iter().flat_map(|(name, value)| [name, value]) {
-            warnings.extend(documents::misread_gbk(text).map(|intended| {
-                let why = format!(
-                    "`{text}` may be `{intended}` in the encoding GBK: save the file as UTF-8"
-                );
-                (format!("cluster.{name}.labels"), why)
-            }));
-        }
     }
 
     for (name, strategy) in &raw.strategy {

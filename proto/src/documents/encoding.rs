@@ -1,10 +1,10 @@
-//! The one place that decodes hand-written text files.
+//! The one place that turns bytes into text.
 //!
-//! Configuration files, scripts and plugin descriptions come from editors on Linux and Windows. A
-//! byte-order mark gives their encoding. Without one they are UTF-8 or, if the bytes are not valid
-//! UTF-8, GBK, which most of the database's users write their comments in.
+//! Files, logs and answers come from editors and terminals on Linux and Windows. Most of the
+//! database's users have UTF-8 or GBK.
 
-use encoding_rs::{Encoding, GB18030, UTF_16BE, UTF_16LE};
+use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
+use encoding_rs::{Encoding, UTF_8};
 
 /// A file's text, and whether its encoding was guessed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -15,52 +15,30 @@ pub struct DecodedText {
     pub guessed: bool,
 }
 
-/// Decodes the bytes of a file.
+/// A byte-order mark outranks the guess.
 pub fn decode(bytes: &[u8]) -> DecodedText {
-    let mut decoded = detect_and_decode(bytes);
-    // With classic Mac line endings the file would be a single line.
-    if !decoded.text.contains('\n') {
-        decoded.text = decoded.text.replace('\r', "\n");
+    let (text, encoding, has_errors) = guess_encoding(bytes).decode(bytes);
+    DecodedText {
+        text: text.into_owned(),
+        guessed: has_errors || encoding.output_encoding() != UTF_8,
     }
-    decoded
 }
 
-/// A few Chinese characters in GBK may also be valid UTF-8, and then read as a jumble of Latin and
-/// Cyrillic signs. Returns the Chinese reading of such a text.
-pub fn misread_gbk(text: &str) -> Option<String> {
-    let is_jumble = !text.is_empty() && text.chars().all(|it| it.len_utf8() == 2);
-    let (chinese, has_errors) = GB18030.decode_without_bom_handling(text.as_bytes());
-    // GB2312, the common characters, has both bytes above 0xa0.
-    let is_common = text.bytes().all(|byte| byte > 0xa0);
-    (is_jumble && is_common && !has_errors).then(|| chinese.into_owned())
+pub(crate) fn guess_encoding(bytes: &[u8]) -> &'static Encoding {
+    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
+    detector.feed(bytes, true);
+    // Without this hint, most short words in GBK are taken for another encoding.
+    detector.guess(Some(b"cn"), Utf8Detection::Allow)
 }
 
-fn detect_and_decode(bytes: &[u8]) -> DecodedText {
-    let from_bom = Encoding::for_bom(bytes);
-    let sniff = || sniff_utf16(bytes).map(|encoding| (encoding, 0));
-    if let Some((encoding, bom_length)) = from_bom.or_else(sniff) {
-        let bytes = bytes.get(bom_length..).unwrap_or_default();
-        let (text, has_errors) = encoding.decode_without_bom_handling(bytes);
-        return DecodedText { text: text.into_owned(), guessed: has_errors };
-    }
-
-    match std::str::from_utf8(bytes) {
-        Ok(text) => DecodedText { text: text.to_owned(), guessed: false },
-        // Assume GB18030, a superset of the Chinese encoding GBK.
-        Err(_) => {
-            let (text, _) = GB18030.decode_without_bom_handling(bytes);
-            DecodedText { text: text.into_owned(), guessed: true }
+impl DecodedText {
+    /// With the line ends of Excel for Mac, a file would be a single line.
+    #[must_use]
+    pub fn with_line_feeds(self) -> Self {
+        if self.text.contains('\n') {
+            self
+        } else {
+            Self { text: self.text.replace('\r', "\n"), ..self }
         }
     }
-}
-
-/// Detects UTF-16 without a byte-order mark: keys and addresses are ASCII, so every other byte is
-/// mostly zero.
-fn sniff_utf16(bytes: &[u8]) -> Option<&'static Encoding> {
-    let count_zeros =
-        |first: usize| bytes.iter().skip(first).step_by(2).filter(|b| **b == 0).count();
-    let (even, odd) = (count_zeros(0), count_zeros(1));
-    let dominates =
-        |count: usize, other_count: usize| count > bytes.len() / 8 + 1 && other_count <= count / 8;
-    if dominates(odd, even) { Some(UTF_16LE) } else { dominates(even, odd).then_some(UTF_16BE) }
 }

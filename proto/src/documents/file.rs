@@ -37,7 +37,7 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Reads such a file as text, in whichever encoding an editor has saved it.
 pub fn read_text_file(path: &Path) -> io::Result<String> {
-    read_file(path).map(|bytes| decode(&bytes).text)
+    read_file(path).map(|bytes| decode(&bytes).with_line_feeds().text)
 }
 
 /// Names the likely cause of a TOML parser's message about a line, to append to it; empty if none

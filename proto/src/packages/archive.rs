@@ -12,7 +12,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use encoding_rs::GB18030;
+use encoding_rs::{Encoding, UTF_8};
 // `zip` inflates with it; Cargo.toml chooses its features.
 use flate2 as _;
 use grayfin_types::{Code, DdbVersion};
@@ -328,7 +328,7 @@ impl Archive {
         }
 
         // A link's content is its target.
-        let target = decode_name(&self.read_to_vec(&entry)?, record.is_gbk);
+        let target = decode_name(&self.read_to_vec(&entry)?, record.encoding);
         if target.contains(char::is_control)
             || !is_contained_link(relative_path, Path::new(&target))
         {
@@ -359,7 +359,7 @@ struct ZipRecord {
     /// The decoded name, otherwise unchanged.
     name: String,
     path: PathBuf,
-    is_gbk: bool,
+    encoding: &'static Encoding,
     is_folder: bool,
     is_encrypted: bool,
     /// The type's bits of its mode; 0 if the zip has none.
@@ -370,9 +370,13 @@ struct ZipRecord {
 }
 
 impl ZipRecord {
-    fn from_raw(index: usize, raw: &ZipFile<'_, File>, is_gbk: bool) -> Result<Self, String> {
+    fn from_raw(
+        index: usize,
+        raw: &ZipFile<'_, File>,
+        encoding: &'static Encoding,
+    ) -> Result<Self, String> {
         // Decode before splitting: the second byte of a GBK character may be that of a backslash.
-        let name = decode_name(raw.name_raw(), is_gbk);
+        let name = decode_name(raw.name_raw(), encoding);
         if raw.name_raw().len() > NAME_BYTES_MAX {
             return Err(format!("the name `{}…` is too long", display_name(&name)));
         }
@@ -391,7 +395,7 @@ impl ZipRecord {
         Ok(Self {
             index,
             path: parts().collect(),
-            is_gbk,
+            encoding,
             is_folder,
             is_encrypted: raw.encrypted(),
             file_type: raw.unix_mode().map_or(0, |mode| mode & TYPE_BITS),
@@ -449,12 +453,13 @@ fn read_records(zip: &mut ZipArchive<File>, packed_bytes: u64) -> Result<Vec<Zip
     }
 
     let limit = packed_bytes.saturating_mul(RATIO_MAX).saturating_add(RATIO_FREE_BYTES);
-    let has_gbk_names = has_gbk_names(zip)?;
+    let unmarked_encoding = encoding_of_names(zip)?;
     let mut records = Vec::new();
     let mut total = 0_u64;
     for index in 0..zip.len() {
         let raw = zip.by_index_raw(index).map_err(|e| e.to_string())?;
-        let record = ZipRecord::from_raw(index, &raw, has_gbk_names && !is_marked_utf8(&raw))?;
+        let encoding = if is_marked_utf8(&raw) { UTF_8 } else { unmarked_encoding };
+        let record = ZipRecord::from_raw(index, &raw, encoding)?;
         total = total.saturating_add(record.bytes);
         if total > limit.min(UNPACKED_BYTES_MAX) {
             return Err(format!("it would unpack to {total} bytes or more from {packed_bytes}"));
@@ -544,23 +549,21 @@ fn is_marked_utf8(raw: &ZipFile<'_, File>) -> bool {
     raw.flags().as_u16() & UTF8_FLAG != 0
 }
 
-/// Chinese Windows writes names in GBK without marking them. Some are valid UTF-8 too, so one name
-/// decides for all.
-fn has_gbk_names(zip: &mut ZipArchive<File>) -> Result<bool, String> {
+/// Chinese Windows writes names in GBK without marking them. Some are valid UTF-8 too, so all
+/// names are guessed together.
+fn encoding_of_names(zip: &mut ZipArchive<File>) -> Result<&'static Encoding, String> {
+    let mut names = Vec::new();
     for index in 0..zip.len() {
         let raw = zip.by_index_raw(index).map_err(|e| e.to_string())?;
-        if !is_marked_utf8(&raw) && std::str::from_utf8(raw.name_raw()).is_err() {
-            return Ok(true);
+        if !is_marked_utf8(&raw) && !raw.name_raw().is_ascii() {
+            names.extend(raw.name_raw().iter().take(NAME_BYTES_MAX).chain(b"\n"));
         }
     }
-    Ok(false)
+    Ok(documents::guess_encoding(&names))
 }
 
-fn decode_name(name: &[u8], is_gbk: bool) -> String {
-    match std::str::from_utf8(name) {
-        Ok(name) if !is_gbk => name.to_owned(),
-        Ok(_) | Err(_) => GB18030.decode_without_bom_handling(name).0.into_owned(),
-    }
+fn decode_name(name: &[u8], encoding: &'static Encoding) -> String {
+    encoding.decode_without_bom_handling(name).0.into_owned()
 }
 
 /// Truncates a name and replaces its control characters, for use in a message.

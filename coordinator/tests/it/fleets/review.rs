@@ -115,7 +115,6 @@ fn a_fleet_setting_that_protects_nothing_gets_a_warning() {
         ("trading_days = [", "holidays = [2024-01-01, ", "between the years 2024 and 2026"),
         ("\"6h\"", "\"6\"", "`cluster.trade.window`: `6` has no unit"),
         ("\"24h\"", "24", "`strategy.s.waves`: `24` has no unit"),
-        ("env = \"prod\"", "env = \"prod\", floor = \"һ¥\"", "may be `一楼`"),
     ] {
         let (_, warnings) = review(&NOW.replace(from, to));
         assert!(warnings.iter().any(|it| it.contains(expected)), "{to}: {warnings:?}");
