@@ -139,24 +139,31 @@ pub fn prompt_secret(question: &str) -> io::Result<String> {
         kill_current_process_group(Signal::INT)?;
         return Err(io::ErrorKind::Interrupted.into());
     }
-    let answer = String::from_utf8(line).map_err(|_not_utf8| io::ErrorKind::InvalidData)?;
+    let answer = crate::documents::decode(&line).text;
     Ok(answer.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Prompts for a line, which a terminal may send in GBK. `None` at the end of the input.
+pub fn prompt_line(question: &str) -> io::Result<Option<String>> {
+    let mut stderr = io::stderr().lock();
+    write!(stderr, "{}", sanitize(question))?;
+    stderr.flush()?;
+    read_answer(io::stdin().lock())
+}
+
+fn read_answer(mut input: impl BufRead) -> io::Result<Option<String>> {
+    let mut line = Vec::new();
+    input.read_until(b'\n', &mut line)?;
+    Ok((!line.is_empty()).then(|| crate::documents::decode(&line).text.trim().to_owned()))
 }
 
 /// Prompts for a line; an empty answer means `default_answer`.
 pub fn prompt_with_default(question: &str, default_answer: &str) -> io::Result<String> {
-    let mut stderr = io::stderr().lock();
     let hint =
         if default_answer.is_empty() { String::new() } else { format!(" [{default_answer}]") };
-    write!(stderr, "{}: ", sanitize(&format!("{}{hint}", translate(question))))?;
-    stderr.flush()?;
-
-    let mut answer = String::new();
-    if io::stdin().read_line(&mut answer)? == 0 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    let answer = answer.trim();
-    Ok(if answer.is_empty() { default_answer } else { answer }.to_owned())
+    let answer = prompt_line(&format!("{}{hint}: ", translate(question)))?;
+    let answer = answer.ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(if answer.is_empty() { default_answer.to_owned() } else { answer })
 }
 
 #[cfg(test)]
@@ -166,6 +173,12 @@ mod tests {
     use clap::{Arg, Command};
 
     use super::{wrap::is_terminal_control, *};
+
+    #[test]
+    fn an_answer_may_be_in_gbk() {
+        assert_eq!(read_answer(&b"\xca\xc7\r\nmore"[..]).unwrap().as_deref(), Some("是"));
+        assert_eq!(read_answer(&b""[..]).unwrap(), None);
+    }
 
     #[test]
     fn terminal_control_characters_are_removed_from_output() {

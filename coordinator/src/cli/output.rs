@@ -3,7 +3,7 @@
 mod value_parsers;
 
 use std::{
-    io::{self, BufRead, IsTerminal, Write},
+    io::{self, IsTerminal, Write},
     process::ExitCode,
 };
 
@@ -145,17 +145,8 @@ impl Output {
     /// Prompts, and returns the answer without its line ending.
     pub(crate) fn prompt(self, question: &str) -> Result<String, Error> {
         self.ensure_reader()?;
-        let to_error = |e: io::Error| Error::from_chain(Exit::Internal, &e);
-        let mut stderr = io::stderr().lock();
-        write!(stderr, "{}", command_line::sanitize(&translate(question)))
-            .and_then(|()| stderr.flush())
-            .map_err(to_error)?;
-
-        // A terminal may use another encoding, or leave part of a character behind when one is
-        // deleted.
-        let mut answer = Vec::new();
-        io::stdin().lock().read_until(b'\n', &mut answer).map_err(to_error)?;
-        Ok(input::decode_line(&answer))
+        let answer = command_line::prompt_line(&translate(question));
+        answer.map(Option::unwrap_or_default).map_err(|e| Error::from_chain(Exit::Internal, &e))
     }
 }
 

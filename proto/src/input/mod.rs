@@ -64,21 +64,14 @@ pub fn ask_yes_no<E>(
     }
 }
 
-/// Decodes a line from a terminal, which may use GBK.
-pub fn decode_line(bytes: &[u8]) -> String {
-    crate::documents::decode(bytes).text.trim().to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_question_is_repeated_until_the_answer_is_yes_or_no() {
-        let gbk = decode_line(b"\xca\xc7\n");
         for (answers, is_yes) in [
             (&["是"][..], true),
-            (&[gbk.as_str()], true),
             (&["ＹＥＳ"], true),
             (&["否。"], false),
             (&["ye", "maybe", "N"], false),
