@@ -20,8 +20,8 @@ use rustix::{
 pub use self::man_pages::{Shell, completion_script, write_manual};
 pub use self::stdout::Stdout;
 pub use self::wrap::{
-    SanitizingWriter, format_for_stderr, format_for_stdout, sanitize, sanitize_json, sanitize_line,
-    terminal_width, wrap, wrap_long_lines,
+    SanitizingWriter, align_cells, format_for_stderr, format_for_stdout, sanitize, sanitize_json,
+    sanitize_line, terminal_width, wrap, wrap_long_lines,
 };
 use crate::joining::{self, JoinToken};
 

@@ -10,6 +10,7 @@ pub mod files;
 mod mask;
 mod rows;
 
+use grayfin_proto::command_line::{align_cells, wrap};
 use std::{
     collections::BTreeMap,
     fs::OpenOptions,
@@ -17,6 +18,7 @@ use std::{
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
+use unicode_width::UnicodeWidthStr;
 
 use grayfin_types::{
     DdbVersion, Generation, LedgerId, NodeAlias, Token,
@@ -320,41 +322,24 @@ fn print_table<const N: usize>(
 
     let column_width = |column: usize| {
         let cells = wrapped_rows.iter().filter_map(|row| row.get(column)).flatten();
-        cells.map(|line| line.chars().count()).max().unwrap_or(0)
+        cells.map(|line| line.width()).max().unwrap_or(0)
     };
     let widths: [usize; N] = std::array::from_fn(column_width);
 
     for row in &wrapped_rows {
         let row_height = row.iter().map(Vec::len).max().unwrap_or(0);
         for line_index in 0..row_height {
-            let cell = |(cell, width): (&Vec<String>, usize)| {
-                let text = cell.get(line_index).map_or("", String::as_str);
-                format!("{text:width$}")
-            };
-            let line = row.iter().zip(widths).map(cell).collect::<Vec<_>>().join("  ");
-            writeln!(out, "{}", line.trim_end())?;
+            let cells = row.iter().map(|cell| cell.get(line_index).map_or("", String::as_str));
+            writeln!(out, "{}", align_cells(cells.zip(widths)))?;
         }
     }
     Ok(())
 }
 
-/// Wraps a text between words; an overlong word gets its own line. A line that fits is unchanged.
+/// A line that fits keeps its spaces.
 fn wrap_text(text: &str, limit: usize) -> Vec<String> {
-    if text.chars().count() <= limit && !text.contains(char::is_control) {
-        return vec![text.to_owned()];
-    }
-
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= limit => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            Some(_) | None => lines.push(word.to_owned()),
-        }
-    }
-    lines
+    let fits = text.width() <= limit && !text.contains(char::is_control);
+    if fits { vec![text.to_owned()] } else { wrap(text, limit) }
 }
 
 #[cfg(test)]

@@ -273,3 +273,11 @@ async fn a_report_with_uncertain_settings_can_be_masked() {
     let masked = serde_json::to_string(&redact(&report, &[], "machine").unwrap()).unwrap();
     assert!(masked.contains("repeated") && !masked.contains("hush"), "{masked}");
 }
+
+#[test]
+fn a_chinese_name_shifts_no_column() {
+    let rows = [["行情", "3.00.2"], ["mysql", "3.00.1"]].map(|row| row.map(str::to_owned));
+    let mut table = Vec::new();
+    print_unwrapped_table(&mut table, &rows).unwrap();
+    assert_eq!(String::from_utf8(table).unwrap(), "行情   3.00.2\nmysql  3.00.1\n");
+}

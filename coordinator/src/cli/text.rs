@@ -6,7 +6,7 @@ mod screen;
 pub(crate) use self::screen::{Screen, TerminalSize};
 use crate::event_text::format_timestamp;
 use grayfin_language::translate;
-use grayfin_proto::command_line::{sanitize_line, wrap};
+use grayfin_proto::command_line::{align_cells, sanitize_line, wrap};
 use jiff::tz::TimeZone;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -365,18 +365,12 @@ fn join_cells(cells: &[String], continues: bool) -> String {
     parts.join("; ")
 }
 
-/// Pads cells to their widths, two columns apart, without trailing whitespace.
+/// `part` stands in the column `flex`, unless that has no width.
 fn format_row(cells: &[String], widths: &[usize], flex: usize, part: &str) -> String {
-    let mut line = String::new();
-    for (column, width) in widths.iter().enumerate() {
-        let cell = if column == flex { part } else { cells.get(column).map_or("", String::as_str) };
-        if column == flex && *width == 0 {
-            continue;
-        }
-        line.push_str(cell);
-        line.extend(std::iter::repeat_n(' ', width.saturating_sub(cell.width()) + 2));
-    }
-    line.trim_end().to_owned()
+    let cell =
+        |column| if column == flex { part } else { cells.get(column).map_or("", String::as_str) };
+    let columns = widths.iter().copied().enumerate().filter(|it| *it != (flex, 0));
+    align_cells(columns.map(|(column, width)| (cell(column), width)))
 }
 
 /// A truncated command may still run, without its last options.

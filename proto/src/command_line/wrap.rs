@@ -142,6 +142,16 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
+/// Pads cells to their widths on a terminal, two columns apart.
+pub fn align_cells<'a>(cells: impl Iterator<Item = (&'a str, usize)>) -> String {
+    let mut line = String::new();
+    for (cell, width) in cells {
+        line.push_str(cell);
+        line.extend(std::iter::repeat_n(' ', width.saturating_sub(cell.width()) + 2));
+    }
+    line.trim_end().to_owned()
+}
+
 /// Splits text at spaces, except for those between backticks. Backticks inside «…» belong to quoted
 /// text, and do not mark a command.
 fn split_words(text: &str) -> Vec<String> {
