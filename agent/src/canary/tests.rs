@@ -538,7 +538,7 @@ fn a_range_set_behaves_like_a_set_of_its_numbers() {
         assert_eq!(listed, set.iter().copied().collect::<Vec<_>>());
         assert_eq!(ranges.count(), set.len() as u64);
         assert!((0..80).all(|n| ranges.contains(n) == set.contains(&n)));
-        let apart = ranges.ranges.windows(2).all(|pair| pair[0].1 < pair[1].0);
+        let apart = Vec::from_iter(ranges.iter()).windows(2).all(|pair| pair[0].1 < pair[1].0);
         assert!(apart, "{ranges:?}");
         let (from, to) = (next(40), next(70));
         let part: Vec<u64> = ranges.intersect(from, to).flat_map(|(a, b)| a..b).collect();
