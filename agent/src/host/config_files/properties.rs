@@ -134,33 +134,5 @@ pub fn expand_alias(value: &str, alias: &str) -> String {
 
 /// `%` stands for any characters, `?` for one.
 pub(super) fn matches_wildcard(pattern: &str, text: &str) -> bool {
-    let pattern: Vec<char> = pattern.chars().collect();
-    let text: Vec<char> = text.chars().collect();
-
-    // Two-pointer matching: on a mismatch the last `%` takes one more character.
-    let mut pattern_index = 0;
-    let mut text_index = 0;
-    let mut backtrack: Option<(usize, usize)> = None;
-    while text_index < text.len() {
-        match pattern.get(pattern_index) {
-            Some('%') => {
-                backtrack = Some((pattern_index, text_index));
-                pattern_index += 1;
-            }
-            Some(c) if *c == '?' || text.get(text_index) == Some(c) => {
-                pattern_index += 1;
-                text_index += 1;
-            }
-            Some(_) | None => match backtrack {
-                Some((wildcard_index, match_end)) => {
-                    backtrack = Some((wildcard_index, match_end + 1));
-                    pattern_index = wildcard_index + 1;
-                    text_index = match_end + 1;
-                }
-                None => return false,
-            },
-        }
-    }
-
-    pattern.get(pattern_index..).unwrap_or_default().iter().all(|c| *c == '%')
+    wildmatch::WildMatchPattern::<'%', '?'>::new(pattern).matches(text)
 }
