@@ -292,6 +292,9 @@ fn strip_control_chars(text: &str) -> String {
             if chars.next_if_eq(&'[').is_some() {
                 while chars.next_if(|c| !c.is_ascii_alphabetic()).is_some() {}
                 chars.next();
+            } else if chars.next_if_eq(&'(').is_some() {
+                // `tput sgr0` also selects a character set.
+                chars.next();
             }
         } else if c == '\n' || c == '\t' || !c.is_control() {
             plain.push(c);
@@ -317,7 +320,7 @@ mod tests {
 
     #[test]
     fn terminal_escape_sequences_are_stripped_from_output() {
-        let said = "\u{1b}[H\u{1b}[2Jdone  \u{1b}[32m UpgradeSuccess\u{1b}[0m\r\n";
+        let said = "\u{1b}[H\u{1b}[2Jdone  \u{1b}[32m UpgradeSuccess\u{1b}(B\u{1b}[0m\r\n";
         assert_eq!(strip_control_chars(said), "done   UpgradeSuccess\n");
     }
 
