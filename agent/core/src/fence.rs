@@ -34,7 +34,7 @@ pub enum AuthorityRank {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PromiseVerdict {
     /// Record the entry, then grant the promise.
-    Record(EntryBody),
+    Record(Box<EntryBody>),
     /// Grant it: the promise already holds.
     Already,
     Refuse(Refusal),
@@ -195,7 +195,12 @@ pub fn check_promise(
     let cluster = cluster.clone();
     let authority = claimed.clone();
     let locked_host = locked_host.cloned();
-    PromiseVerdict::Record(EntryBody::Promised { cluster, token, authority, held: locked_host })
+    PromiseVerdict::Record(Box::new(EntryBody::Promised {
+        cluster,
+        token,
+        authority,
+        held: locked_host,
+    }))
 }
 
 /// Checks an operator's readmission that came with the welcome of `claimed` (S8). `stale_ledger` is

@@ -80,7 +80,7 @@ fn decide_promise(
 
     refuse_if_recoverable(ledger.decide_and_append(|state| {
         match fence::check_promise(state, &authority, &cluster, token, locked_host.as_ref()) {
-            PromiseVerdict::Record(body) => (Some(body), Ok(())),
+            PromiseVerdict::Record(body) => (Some(*body), Ok(())),
             PromiseVerdict::Already => (None, Ok(())),
             PromiseVerdict::Refuse(refusal) => (None, Err(refusal)),
         }

@@ -211,7 +211,7 @@ async fn both_modes_follow_the_choice_and_an_undo_restores_every_edit() {
             let host = backed_up(is_script, adjust_plan).await;
             let before = host.software();
 
-            let summary = host.run(Step::Upgrade).await.unwrap().0;
+            let summary = host.run(Step::Upgrade).await.unwrap().to_string();
             assert_eq!(contents(&host), ["2026\n2027", "ours", module, "new"]);
             let copies = summary.rsplit('`').nth(1).unwrap();
             assert_eq!(fs::read(format!("{copies}/{PAGE}")).unwrap(), b"ours");

@@ -51,7 +51,10 @@ async fn hooks_run_before_the_first_stop_and_after_the_last_start() {
     assert!(ran(&host).is_empty(), "the guard may still say no");
     let ctx = host.context(Step::Quiesce);
     let seen = host.steps.execute(Step::Quiesce, &ctx).await.unwrap();
-    assert!(seen.0.contains("`before_stop` ended well") && seen.0.contains("fine"), "{}", seen.0);
+    assert!(
+        seen.to_string().contains("`before_stop` ended well") && seen.to_string().contains("fine"),
+        "{seen}"
+    );
     assert_eq!(ran(&host), [BEFORE]);
     // The host agent was restarted: what is done is not done again.
     for step in [Step::Quiesce, Step::Stop, Step::Backup, Step::Upgrade] {

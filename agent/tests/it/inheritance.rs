@@ -155,7 +155,7 @@ async fn the_undo_of_a_repair_starts_only_what_ran_and_runs_no_after_join() {
             Duration::from_secs(120),
             Canceller::default(),
         );
-        summary = host.steps.undo(step, &ctx).await.unwrap().0;
+        summary = host.steps.undo(step, &ctx).await.unwrap().to_string();
     }
     assert_eq!(host.count(), running);
     assert!(summary.contains("down as before") && summary.contains("node43"), "{summary}");

@@ -72,7 +72,7 @@ async fn host() -> Host {
 
 async fn stage(host: &mut Host, files: &[(&str, &[u8])]) -> Result<String, StepError> {
     host.add_to_package(NEW, files);
-    let summary = host.run(Step::Stage).await.map(|it| it.0);
+    let summary = host.run(Step::Stage).await.map(|it| it.to_string());
     assert_eq!(host.count(), 3);
     assert!(!summary.as_ref().is_ok_and(|it| it.contains("not checked")), "{summary:?}");
     summary
@@ -211,7 +211,7 @@ async fn a_loader_that_cannot_trace_leaves_the_libraries_unchecked() {
     let (mut host, shop) = (host().await, Workshop::new());
     shop.engine("ENGINE_1");
     host.add_to_package(NEW, &[("dolphindb", &shop.server("-Wl,--dynamic-linker=/bin/false"))]);
-    let summary = host.run(Step::Stage).await.unwrap().0;
+    let summary = host.run(Step::Stage).await.unwrap().to_string();
     assert!(summary.contains("libraries not checked: `/bin/false --verify`"), "{summary}");
 }
 

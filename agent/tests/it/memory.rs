@@ -46,7 +46,7 @@ async fn guarded(lists: &[&[MemoryObject]]) -> Host {
 }
 
 async fn quiesce(host: &Host) -> Result<String, StepError> {
-    Ok(host.steps.execute(Step::Quiesce, &host.context(Step::Quiesce)).await?.0)
+    Ok(host.steps.execute(Step::Quiesce, &host.context(Step::Quiesce)).await?.to_string())
 }
 
 /// Runs the remaining steps.
@@ -268,7 +268,7 @@ async fn join(host: &Host) -> Result<String, String> {
             Canceller::default(),
         );
         match host.steps.execute(Step::Join, &ctx).await {
-            Ok(summary) => Some(Ok(summary.0)),
+            Ok(summary) => Some(Ok(summary.to_string())),
             Err(error) => (error.code == Code::MemoryLoss).then_some(Err(error.message)),
         }
     })

@@ -84,9 +84,9 @@ async fn a_rollback_before_the_first_start_brings_the_old_plugins_back_byte_for_
 async fn a_package_that_was_staged_without_an_archive_is_staged_again() {
     let mut host = host_with_archives().await;
     let archives = std::mem::take(&mut host.plugins);
-    assert!(!host.run(Step::Stage).await.unwrap().0.contains("plugin archives"));
+    assert!(!host.run(Step::Stage).await.unwrap().to_string().contains("plugin archives"));
     host.plugins = archives;
-    let staged = host.run(Step::Stage).await.unwrap().0;
+    let staged = host.run(Step::Stage).await.unwrap().to_string();
     assert!(staged.contains("plugin archives: plugins/ODBC, plugins/kafka"), "{staged}");
 }
 

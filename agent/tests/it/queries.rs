@@ -21,7 +21,8 @@ pub(crate) fn queries_of(users: &[&str]) -> RunningQueries {
 async fn quiesce(host: &Host, lists: Vec<RunningQueries>) -> String {
     host.run_to(Step::Guard).await;
     host.fake.set(|inner| inner.queries = lists.into());
-    let summary = host.steps.execute(Step::Quiesce, &host.context(Step::Quiesce)).await.unwrap().0;
+    let summary =
+        host.steps.execute(Step::Quiesce, &host.context(Step::Quiesce)).await.unwrap().to_string();
     assert!(host.count() < 3, "{summary}");
     summary
 }

@@ -43,7 +43,7 @@ async fn entries_that_would_land_on_a_nodes_files_are_skipped_and_named() {
     let theirs =
         [METADATA, CONFIG, "node43/more", "etc/new.txt"].map(|name| (name, &b"theirs"[..]));
     host.add_to_package(NEW, &theirs);
-    let staged = host.run(Step::Stage).await.unwrap().0;
+    let staged = host.run(Step::Stage).await.unwrap().to_string();
     assert!(staged.contains(&format!("`{CONFIG}`, `node43`")), "{staged}");
     upgrade_and_compare(&host).await;
     assert_eq!(read(&host, "node43/more"), None);
@@ -54,7 +54,7 @@ async fn entries_that_would_land_on_a_nodes_files_are_skipped_and_named() {
 async fn a_nodes_files_are_not_retired_because_the_old_package_had_them() {
     let mut host = host().await;
     host.add_to_package(OLD, &[(METADATA, b"theirs"), (CONFIG, b"theirs")]);
-    let staged = host.run(Step::Stage).await.unwrap().0;
+    let staged = host.run(Step::Stage).await.unwrap().to_string();
     assert!(!staged.contains("skipped"), "{staged}");
     upgrade_and_compare(&host).await;
 }

@@ -33,7 +33,7 @@ async fn a_preflight_inspection_is_reused_only_for_an_identical_package() {
     // The size that it names tells whose findings were used.
     let stage = async |known: Inspection| {
         host.fake.set(|inner| inner.inspected = Some(Inspection { unpacked_bytes: 7, ..known }));
-        host.steps.execute(Step::Stage, &ctx).await.map(|seen| seen.0)
+        host.steps.execute(Step::Stage, &ctx).await.map(|seen| seen.to_string())
     };
     assert_eq!(stage(found.clone()).await.unwrap(), format!("{} unpacked", format_bytes(7)));
     let of_another = Inspection { sha256: "0".repeat(64), ..found.clone() };

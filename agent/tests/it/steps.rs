@@ -150,7 +150,7 @@ async fn a_step_that_fails_before_capturing_anything_is_undone_at_once() {
     assert_eq!(error.code, Code::DiskTooSmall);
     host.double.break_ledger(None);
     let seen = host.undo(Step::Quiesce).await.unwrap();
-    assert_eq!(seen.0, "nothing was stopped");
+    assert_eq!(seen.to_string(), "nothing was stopped");
     assert_eq!(host.count(), 3);
 }
 
@@ -525,7 +525,7 @@ async fn no_node_is_stopped_after_another_has_exited_by_itself() {
     assert_eq!(error.code, Code::NodeDown, "{error}");
     assert!(error.message.contains("`ctl43` has ended"), "{error}");
     assert_eq!(host.count(), 2);
-    assert_eq!(host.undo(Step::Quiesce).await.unwrap().0, "nothing was stopped");
+    assert_eq!(host.undo(Step::Quiesce).await.unwrap().to_string(), "nothing was stopped");
 }
 
 /// Whatever has changed since `preflight` looked.

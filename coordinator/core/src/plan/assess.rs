@@ -81,7 +81,7 @@ fn gate_risks(input: &GateInput<'_>) -> Vec<Risk> {
 
             let evidence =
                 Evidence { host: None, subject: why.subject.clone(), value: why.evidence.clone() };
-            let is_same = |risk: &&mut Risk| risk.id == gate.name() && risk.remedy == why.remedy;
+            let is_same = |risk: &&mut Risk| risk.id == gate.name() && why.remedy == risk.remedy;
             if let Some(risk) = risks.iter_mut().find(is_same) {
                 risk.evidence.push(evidence);
                 continue;

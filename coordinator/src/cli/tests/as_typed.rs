@@ -4,9 +4,11 @@ use grayfin_language::{Language, catalogue::LONE_WORDS, translate};
 use grayfin_proto::documents::to_document;
 use grayfin_types::{
     HostId,
+    events::HostSkip,
     events::{Event, EventBody},
     plan::Override,
     proofs::{Evidence, EvidenceKind},
+    text::Attribution,
 };
 use jiff::tz::TimeZone;
 use serde::{Serialize, de::DeserializeOwned};
@@ -91,14 +93,13 @@ fn phrases_of_the_catalogue_can_be_reasons() {
         let (gate, by) = ("room".to_owned(), "ann".to_owned());
         plan.overrides.push(Override { gate: gate.into(), reason: reason.clone(), by });
         let (kind, source) = (EvidenceKind::Operator, format!("ann: {reason}"));
-        plan.compatibility.evidence = Some(Evidence { kind, source, first: false });
+        let ann = Attribution { by: "ann".to_owned(), reason: reason.clone() };
+        plan.compatibility.evidence =
+            Some(Evidence { kind, source, first: false, operator: Some(ann.clone()) });
         let bodies = [
             EventBody::Started { plan: Box::new(plan.clone()) },
             EventBody::Operator { action: "abort".to_owned(), reason: reason.clone() },
-            EventBody::Skipped {
-                host: "db3".parse().unwrap(),
-                reason: format!("{reason} (`ann`)"),
-            },
+            EventBody::Skipped { host: "db3".parse().unwrap(), reason: HostSkip::of_operator(ann) },
         ];
         Language::Chinese.with_language(|| {
             for body in bodies {

@@ -16,7 +16,7 @@ fn promise(driver: &mut Driver, token: u64) -> Result<(), Code> {
     let cluster = CLUSTER.parse().unwrap();
     match fence::check_promise(&driver.state, &authority(1, 1), &cluster, Token(token), None) {
         PromiseVerdict::Record(body) => {
-            driver.write(body);
+            driver.write(*body);
             Ok(())
         }
         PromiseVerdict::Already => Ok(()),
@@ -59,7 +59,7 @@ fn a_promise_says_for_which_host_it_was_given() {
             Token(token),
             Some(&held),
         ) {
-            PromiseVerdict::Record(body) => driver.write(body),
+            PromiseVerdict::Record(body) => driver.write(*body),
             PromiseVerdict::Already => {}
             PromiseVerdict::Refuse(refusal) => panic!("{refusal:?}"),
         }

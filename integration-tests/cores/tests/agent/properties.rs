@@ -157,7 +157,7 @@ fn live(script: &[Happens]) -> Driver {
                 );
                 if let PromiseVerdict::Record(body) = asked {
                     assert!(driver.state.lock.is_none(), "a promise with an open lock");
-                    driver.write(body);
+                    driver.write(*body);
                 }
             }
         }

@@ -28,7 +28,7 @@ impl World {
             Err((Code::StaleLedger, "an old copy".to_owned()))
         } else {
             match fence::check_promise(&self.agents[h].state, by, &cluster, token, Some(held)) {
-                PromiseVerdict::Record(body) => match self.append(h, body) {
+                PromiseVerdict::Record(body) => match self.append(h, *body) {
                     WriteOutcome::Yes => Ok(()),
                     WriteOutcome::Full => Err((Code::DiskTooSmall, "no room".to_owned())),
                     WriteOutcome::Illegal => Err((Code::Internal, "it does not fit".to_owned())),

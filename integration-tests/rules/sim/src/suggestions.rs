@@ -57,7 +57,7 @@ impl World {
             let told = explain(&group.state, view, of, self.now_ms)?;
             serde_json::to_string(&told).ok()
         });
-        let against = self.operator.against.iter().map(|reason| reason.remedy.clone());
+        let against = self.operator.against.iter().map(|reason| reason.remedy.to_string());
         let named = told.chain(against).any(|text| text.contains(command));
         (!named).then_some(what)
     }

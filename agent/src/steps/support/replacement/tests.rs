@@ -217,7 +217,7 @@ fn exactly_the_software_is_replaced() {
     assert_eq!(change.notes.retired, ["libOld.so"]);
     assert_eq!(change.notes.unknown, ["libSite.so", "plugins/own"]);
     assert!(change.notes.kept.is_empty());
-    assert!(change.notes.summary().contains("libOld.so"), "{}", change.notes.summary());
+    assert!(change.notes.summary().to_string().contains("libOld.so"), "{}", change.notes.summary());
     let disk = fixture.faulty(Fault::None);
     assert!(!is_fully_applied(&fixture.paths(), &change.operations).unwrap());
     fixture.run(&disk, &change.operations).unwrap();

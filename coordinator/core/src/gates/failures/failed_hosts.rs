@@ -92,7 +92,7 @@ fn repair_reason(input: &GateInput<'_>, failure: &Failure) -> Reason {
     let host = &failure.host;
     let mut remedy = repair_remedy(state, cluster, host);
     if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {
-        remedy = format!("`grayfin rollout abort {}`; {}", rollout.id, remedy);
+        remedy = remedy.wrap(|it| format!("`grayfin rollout abort {}`; {it}", rollout.id));
     }
     let evidence = format!(
         "it goes first, so no healthy host is stopped; {}",

@@ -84,7 +84,8 @@ pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> Pat
             if is_agreed || input.proof_accepted {
                 let source = proof.cluster.to_string();
                 let kind = EvidenceKind::Site;
-                path.compatibility.evidence = Some(Evidence { kind, source, first: !is_agreed });
+                path.compatibility.evidence =
+                    Some(Evidence { kind, source, first: !is_agreed, operator: None });
             } else {
                 path.ask = Some(&proof.cluster);
             }

@@ -20,7 +20,7 @@ use crate::support::{
 fn remedies(world: &World) -> BTreeSet<String> {
     let findings = world.plan(&request(CanarySpec::Off)).findings;
     let reasons = findings.iter().flat_map(|it| it.decision.reasons());
-    reasons.filter(|why| why.code == Code::AgentMissing).map(|why| why.remedy.clone()).collect()
+    reasons.filter(|why| why.code == Code::AgentMissing).map(|why| why.remedy.to_string()).collect()
 }
 
 /// Records that db3 has joined with the address of its nodes, and returns that.

@@ -70,7 +70,7 @@ fn a_forgotten_command_blocks_the_start_however_the_log_grows_until_an_operator_
         assert!(why.evidence.contains("db2 knows a change of 20"), "{}", why.evidence);
         assert!(why.remedy.contains("force-recover --config '/etc/my site.toml'"), "{why:?}");
         let lines = lists::hosts(&world.state, &world.view, world.now_ms);
-        assert!(lines[0].problems[0].detail.contains(&why.remedy));
+        assert!(lines[0].problems[0].detail.contains(why.remedy.as_str()));
 
         restore(&mut world);
         hello(&mut world, 2, &mark);
@@ -126,7 +126,7 @@ fn a_resumed_rollout_stops_no_host_and_notifies_the_way_on() {
 
     let why = world.until_waiting(Code::CoordinatorRefused);
     assert_eq!(world.pass_deadline(), 1);
-    assert_eq!(world.state.notifications.pending.back().unwrap().remedy, why.remedy);
+    assert_eq!(world.state.notifications.pending.back().unwrap().remedy, why.remedy.as_str());
     assert_eq!(world.status().waiting, [why]);
     assert_eq!(world.granted().len(), 1);
 

@@ -63,7 +63,7 @@ fn a_repeated_override_covers_no_other_node_and_no_other_version() {
 
 fn stop_advice(world: &World) -> Option<String> {
     let mut waits = world.screen().waits.into_iter();
-    waits.find(|wait| wait.code == Code::ClientsAffected).map(|wait| wait.remedy)
+    waits.find(|wait| wait.code == Code::ClientsAffected).map(|wait| wait.remedy.into())
 }
 
 #[test]

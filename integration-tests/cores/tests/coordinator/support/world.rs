@@ -715,11 +715,11 @@ impl World {
         let Some(found) =
             status.ways_out.filter(|_| why.remedy.contains("`grayfin rollout repair trade`"))
         else {
-            return why.remedy.clone();
+            return why.remedy.to_string();
         };
         let actions = status.situation.unwrap().actions.into_iter().map(|it| it.command);
         let commands = found.ways.into_iter().flat_map(|way| way.commands).chain(actions);
-        commands.fold(why.remedy.clone(), |all, command| format!("{all}; `{command}`"))
+        commands.fold(why.remedy.to_string(), |all, command| format!("{all}; `{command}`"))
     }
 
     /// Does what a remedy says with `grayfin rollout VERB ID`; its advice must name that.

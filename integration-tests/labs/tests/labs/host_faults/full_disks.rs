@@ -190,7 +190,7 @@ async fn an_installation_that_fills_up_while_its_host_is_down_blames_no_version(
         lab.wait_agent_stopped(host).await?;
         lab.fill(host, &volume).await?;
         lab.resume_agent(host).await?;
-        lab.wait_halted(&id, &["GF0517", "is full"]).await?;
+        lab.wait_halted(&id, &["GF0517", "has 0 B left"]).await?;
         run(lab, &["rollout", "status"], 0).await?;
         lab.free_space(host, &volume).await?;
         choose(lab, "1", &["removed the cause on the host", "Nothing is left to do"]).await?;
