@@ -10,7 +10,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    Cmd, Response as CmdResponse, State, View, apply,
+    Cmd, Response as CmdResponse, State, View, advice, apply,
     state::{
         JoinToken, TokenScope, TokenUse,
         commands::StampedCmd,
@@ -221,7 +221,7 @@ impl JoiningService {
             self.ensure_no_former_name(&name, &clusters, &host.addresses)?;
         }
         let warnings = HostId::new(host_name)
-            .map(|name| apply::cluster_names::rename_warnings(state, &name, &clusters, wall_ms()));
+            .map(|name| advice::cluster_names::rename_warnings(state, &name, &clusters, wall_ms()));
         Ok(JoinAnswer {
             accepted: true,
             warnings: warnings.unwrap_or_default(),
@@ -252,7 +252,7 @@ impl JoiningService {
     ) -> Result<(), JoinFailure> {
         let state = self.ctx.store.state();
         let refusal = self.ctx.view.read(|view| {
-            apply::absent_agents::former_name_refusal(&state, view, name, clusters, addresses)
+            advice::absent_agents::former_name_refusal(&state, view, name, clusters, addresses)
         });
         refusal.map_or(Ok(()), |why| Err(refuse(why).into()))
     }
@@ -627,7 +627,7 @@ impl AdmissionService {
     ) -> Result<ControlAnswer, Status> {
         crate::planning::probe_clusters_of(&self.ctx, &host).await;
         let state = self.ctx.store.state();
-        let review = |view: &_| apply::dead_hosts::review_removal(&state, view, &host);
+        let review = |view: &_| advice::dead_hosts::review_removal(&state, view, &host);
         if let Some(refusal) = self.ctx.view.read(review) {
             return Ok(control_answer(refusal));
         }
@@ -694,7 +694,7 @@ impl AdmissionService {
 /// Tells the holder of a host's certificate about that host's session and machine.
 fn describe_session(greeting: &mut Greeting, state: &State, view: &View, host: &HostId) {
     greeting.connected = view.is_connected(host);
-    greeting.addresses.extend(apply::absent_agents::confirmed_addresses(state, view, host));
+    greeting.addresses.extend(advice::absent_agents::confirmed_addresses(state, view, host));
     if !greeting.connected {
         return;
     }

@@ -20,7 +20,7 @@ use axum::{
 };
 use grayfin_coordinator_core::{
     State, View,
-    apply::failures,
+    advice::failures,
     fleet, health,
     status_view::{self, impact, lists},
 };

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
     Cmd, Response as CmdResponse, State,
-    apply::{dead_hosts, left_down, lost_state},
+    advice::{dead_hosts, left_down, lost_state},
     decide::vouching,
     gates::Gate,
     health,

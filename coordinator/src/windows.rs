@@ -9,7 +9,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd, State, View,
-    apply::clocks::JUMP_MIN_MS,
+    advice::clocks::JUMP_MIN_MS,
     state::{Fleet, SharedMap, fleet::FleetCmd},
     view::OpenWindow,
 };

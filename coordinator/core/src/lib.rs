@@ -24,6 +24,7 @@
     )
 )]
 
+pub mod advice;
 pub mod apply;
 pub mod decide;
 pub mod fleet;

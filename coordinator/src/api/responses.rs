@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grayfin_coordinator_core::status_view::lists;
-use grayfin_coordinator_core::{State, View, apply::failures, health};
+use grayfin_coordinator_core::{State, View, advice::failures, health};
 use grayfin_types::{
     Code, DdbVersion, RolloutKind,
     events::{Event, EventBody},

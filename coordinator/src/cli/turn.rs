@@ -11,7 +11,7 @@ use std::{
 };
 
 use clap::Args;
-use grayfin_coordinator_core::{apply::turns::ToolExit, gates, status_view::describe_waits};
+use grayfin_coordinator_core::{advice::turns::ToolExit, gates, status_view::describe_waits};
 use grayfin_proto::{
     backoff::Backoff,
     boot::boot_id,

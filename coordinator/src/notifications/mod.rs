@@ -12,7 +12,7 @@ mod outbox;
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, State, apply::notifications::WaitTracker, fleet, state::commands::NotificationAction,
+    Cmd, State, advice::notifications::WaitTracker, fleet, state::commands::NotificationAction,
     status_view::impact, ways_out,
 };
 use grayfin_proto::{

@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use grayfin_coordinator_core::{
-    apply::notifications::{is_pause, is_success},
+    advice::notifications::{is_pause, is_success},
     state::verdicts::verdict,
 };
 use grayfin_proto::backoff::Backoff;

@@ -12,7 +12,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    apply::notifications::{is_pause, is_success},
+    advice::notifications::{is_pause, is_success},
     state::verdicts::verdict,
     status_view::impact::ImpactSummary,
 };

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
-    apply::{data_loss, failures},
+    advice::{data_loss, failures},
     fleet, health,
     status_view::{self, lists},
     ways_out,

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use grayfin_coordinator_core::{apply::data_loss, state::Rollout};
+use grayfin_coordinator_core::{advice::data_loss, state::Rollout};
 use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,

@@ -150,7 +150,7 @@ fn a_compatibility_waiver_is_on_the_first_screen() {
         let Cmd::Start(mut start) = common::start("a") else { panic!("it is a start") };
         let source = "ann: tested: it works".to_owned();
         start.plan.compatibility.evidence =
-            Some(Evidence { kind: EvidenceKind::Operator, source, first: false });
+            Some(Evidence { kind: EvidenceKind::Operator, source, first: false, operator: None });
         running.context().store.propose_all(vec![Cmd::Start(start)]).await.unwrap();
         let (summary, text) = report(&lab, "r-a", "en").await;
         let waiver = json!({ "kind": "compatibility", "subject": "", "by": "ann", "reason": "tested: it works" });

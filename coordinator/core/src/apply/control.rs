@@ -14,15 +14,17 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
-        Applier, data_loss,
-        locks::is_untrusted,
+    advice::refusals,
+    advice::{
+        control::{no_such_rollout, refuse_busy, refuse_up, state_label},
+        data_loss,
         operator_actions::{self, Work},
     },
-    state::read_back::ReadBackPurpose,
+    apply::{Applier, locks::is_untrusted},
     state::{
         CloseAs, HostRun, LockStage, OrderBody, OrderKind, Rollout, StagingProgress,
         commands::{Control, ControlAction, Response, wrong_state},
+        read_back::ReadBackPurpose,
     },
 };
 
@@ -85,9 +87,9 @@ impl Applier<'_> {
             ControlAction::AwaitReboot { boot_id } => {
                 self.await_reboot(id, boot_id, &control.reason)
             }
-            ControlAction::Skip { .. } | ControlAction::RollbackHost if is_turn => wrong_state(
-                format!("a turn upgrades nothing: `grayfin explain {id}` names the commands"),
-            ),
+            ControlAction::Skip { .. } | ControlAction::RollbackHost if is_turn => {
+                wrong_state(refusals::turn_has_no_action(id))
+            }
             ControlAction::Skip { host } => self.skip(id, host.as_ref(), control),
             ControlAction::RollbackHost => self.rollback_host(id),
             ControlAction::AcceptFailures { reason } => {
@@ -120,7 +122,7 @@ impl Applier<'_> {
         } else if let Some(loss_remedy) = &loss_remedy {
             loss_remedy
         } else if rollout.plan.kind().is_turn() {
-            "`grayfin turn` takes another one"
+            refusals::TAKE_ANOTHER_TURN
         } else {
             &next_rollout_remedy
         };
@@ -222,10 +224,7 @@ impl Applier<'_> {
             Some(RolloutState::Halted) => match self.locked_host_sequence(id) {
                 // The locked host is up, or no host is locked.
                 Some(Some(SequenceState::Up)) | None => self.retry(id),
-                Some(_) => wrong_state(format!(
-                    "say first what becomes of the host that failed: `grayfin explain {id}` names \
-                     the commands"
-                )),
+                Some(_) => wrong_state(refusals::failed_host_is_open(id)),
             },
             other => wrong_state(format!("the rollout is not paused but {}", state_label(other))),
         }
@@ -319,10 +318,7 @@ impl Applier<'_> {
         let run = operator_actions::host_without_undo(rollout)?;
         let host = &run.host;
         matches!(rollout.state, RolloutState::Running | RolloutState::Paused).then(|| {
-            let why = format!(
-                "`{host}` is stopped and has no undo, so it is finished first: `grayfin rollout \
-                 pause {id}`, and abort when it is up"
-            );
+            let why = refusals::host_has_no_undo(host, id);
             Response::refused(Code::WrongState, why)
         })
     }
@@ -448,10 +444,7 @@ impl Applier<'_> {
             }
             HostPhase::Recovering | HostPhase::Closing => return refuse_up(id, host),
             HostPhase::Failed | HostPhase::Working { .. } => {
-                return wrong_state(format!(
-                    "nodes of `{host}` may be down, so it cannot be left out: `grayfin explain \
-                     {id}` says how it comes up"
-                ));
+                return wrong_state(refusals::skipped_host_may_be_down(host, id));
             }
             HostPhase::Done | HostPhase::Skipped => {
                 return wrong_state(format!("`{host}` is done or left out already"));
@@ -518,16 +511,10 @@ impl Applier<'_> {
         let step = match run.sequence() {
             Some(SequenceState::Failed { step, first_start: false, .. }) => *step,
             Some(_) if is_rollback => {
-                return wrong_state(format!(
-                    "no step on `{host}` can be undone now: `grayfin explain {id}` names the \
-                     commands"
-                ));
+                return wrong_state(refusals::nothing_to_undo(&host, id));
             }
             Some(_) if is_restart => {
-                return wrong_state(format!(
-                    "a restart replaces nothing that could roll back: `grayfin explain {id}` \
-                     names the commands"
-                ));
+                return wrong_state(refusals::restart_has_no_rollback(id));
             }
             Some(SequenceState::Failed { .. } | SequenceState::Up) => {
                 let command = repair_command(&cluster);
@@ -571,27 +558,6 @@ fn default_host_to_skip(rollout: &Rollout) -> Option<&HostId> {
     let has_failed_staging = |run: &&HostRun| matches!(run.staging, StagingProgress::Failed { .. });
     let run = rollout.current_host().or_else(|| rollout.hosts.iter().find(has_failed_staging))?;
     Some(&run.host)
-}
-
-fn no_such_rollout(id: &RolloutId) -> Response {
-    Response::refused(Code::NoSuchObject, format!("there is no rollout `{id}`"))
-}
-
-fn refuse_up(id: &RolloutId, host: &HostId) -> Response {
-    wrong_state(format!(
-        "`{host}` is up, so there is nothing to leave out: `grayfin explain {id}` says what it \
-         waits for"
-    ))
-}
-
-pub(crate) fn refuse_busy(host: &HostId) -> Response {
-    wrong_state(format!(
-        "the host agent still works on `{host}`: wait until it has finished or failed"
-    ))
-}
-
-fn state_label(state: Option<RolloutState>) -> String {
-    state.map_or_else(|| "gone".to_owned(), |s| s.to_string())
 }
 
 /// The order that brings up a host whose rollout is ending or has ended. An abort rolls back if the

@@ -1,54 +1,16 @@
 //! Coordinators that have gone back in time (S8): what their history records, what a host agent's
 //! hello shows, and the way on.
 
-use grayfin_types::{
-    ClusterId, Code,
-    reason::Reason,
-    rule::rule_enforced,
-    text::{format_utc, shell_quote},
-};
+use grayfin_types::rule::rule_enforced;
 
 use crate::{
     apply::Applier,
     state::{
-        State,
         commands::{Cmd, Register, Response, StampedCmd},
         fleet::FleetCmd,
         history::Rewind,
     },
-    view::View,
 };
-
-/// Says why nothing is stopped in a cluster whose host agents know more than the coordinators.
-pub fn rewind_reason(state: &State, view: &View, cluster: &ClusterId) -> Option<Reason> {
-    let Rewind { witness, change_ms } = state.history.rewinds.get(cluster)?;
-    let evidence = format!(
-        "the coordinator runs on an older copy of its state, and stops no host: {witness} knows a \
-         change of {time} that it lacks. Freezes, revocations, failed versions and rollback \
-         targets may be forgotten",
-        time = format_utc(*change_ms)
-    );
-
-    // The coordinator starts again even if the recovery fails: it still raises alarms.
-    let commands = format!(
-        "sudo systemctl stop grayfin-coordinator && sudo grayfin coordinator force-recover \
-         --config {} --reason REASON; sudo systemctl start grayfin-coordinator",
-        shell_quote(&view.coordinator.config_file)
-    );
-    let remedy = if view.coordinator.has_peers {
-        format!(
-            "find the leader with `grayfin coordinator status`, switch the other coordinators off \
-             for good, and type on the leader's machine: `{commands}`. That ends every rollout. \
-             Then repeat what is forgotten"
-        )
-    } else {
-        format!(
-            "type on the coordinator's machine: `{commands}`. That ends every rollout. Then repeat \
-             what is forgotten"
-        )
-    };
-    Some(Reason::new(Code::CoordinatorRefused, cluster.as_str(), evidence, remedy))
-}
 
 const fn is_operators_request(cmd: &Cmd) -> bool {
     matches!(

@@ -16,10 +16,11 @@ use grayfin_types::{
 };
 
 use crate::{
+    advice::operator_actions::{self, Work},
+    advice::refusals,
     apply::{
         Applier,
         locks::{self, is_untrusted},
-        operator_actions::{self, Work},
     },
     state::{
         CanaryPhase, Lease, LockStage, OrderEntry, OrderKind, Readmission, Registration, Witness,
@@ -544,7 +545,7 @@ impl Applier<'_> {
                 canary.checks.remove(&answer.host);
                 let evidence = format!("rows cannot be read back: {}", answer.why);
                 let code = answer.code.unwrap_or(Code::CanaryDown);
-                let remedy = format!("fix it, then `grayfin rollout resume {}`", order.rollout);
+                let remedy = refusals::fix_and_resume(&order.rollout);
                 let why = Reason::new(code, answer.host.to_string(), evidence, remedy);
                 // An abort continues without the rows, and an earlier halt reason takes precedence.
                 self.halt_by_decision(&order.rollout, &why);
@@ -591,11 +592,7 @@ impl Applier<'_> {
         let remedy = match (read_only, rollout.filter(|it| it.plan.kind().controls_nodes())) {
             (Some(why), _) => why.remedy,
             (None, Some(rollout)) => halt_remedy(&rollout.cluster),
-            (None, None) => format!(
-                "`grayfin rollout retry {id}`, or end the rollout with `grayfin rollout abort \
-                 {id}`"
-            )
-            .into(),
+            (None, None) => refusals::retry_or_abort(id).into(),
         };
         Reason::new(code, host.to_string(), message, remedy)
     }

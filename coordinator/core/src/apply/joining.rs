@@ -8,32 +8,18 @@ use std::collections::BTreeSet;
 use grayfin_types::{Code, Generation, HostId, events::EventBody};
 
 use crate::{
+    advice::{
+        joining::{UNKNOWN_TOKEN, join_refusal, lock_refusal},
+        refusals,
+    },
     apply::Applier,
     state::{
-        GroupAction, GroupChangeRecord, HostLock, JoinRecord, JoinToken, Registration,
-        TOKEN_SHOWN_MS, TOKENS_KEPT, TokenScope, TokenUse,
+        GroupAction, GroupChangeRecord, JoinRecord, JoinToken, Registration, TOKEN_SHOWN_MS,
+        TOKENS_KEPT, TokenScope, TokenUse,
         commands::{Register, Response},
         joining::{GroupChangeRequest, Join, JoinCmd, Joiner},
     },
 };
-
-/// The message for both an unknown token and a wrong secret, so that the caller cannot tell which
-/// it was.
-const UNKNOWN_TOKEN: &str = "the coordinators do not know this join token: it is wrong, or was \
-                             revoked; `grayfin token create` makes a new one";
-
-fn join_refusal(why: impl Into<String>) -> Response {
-    Response::refused(Code::JoinRefused, why)
-}
-
-fn lock_refusal(lock: &HostLock) -> Response {
-    let HostLock { host, rollout, token, .. } = lock;
-    let why = format!(
-        "rollout `{rollout}` upgrades `{host}` now, under fencing token {token}: wait for its end \
-         (`grayfin rollout watch {rollout}`)"
-    );
-    Response::refused(Code::LockOpen, why)
-}
 
 impl Applier<'_> {
     pub(crate) fn apply_admission(&mut self, request: &JoinCmd) -> Response {
@@ -41,10 +27,7 @@ impl Applier<'_> {
             JoinCmd::Offer { id, secret, admits, until_ms, by } => {
                 self.evict_old_tokens();
                 if self.state.joining.tokens.len() >= TOKENS_KEPT {
-                    return join_refusal(format!(
-                        "there are {TOKENS_KEPT} tokens already: `grayfin token revoke` those \
-                         that nobody needs"
-                    ));
+                    return join_refusal(refusals::too_many_tokens());
                 }
                 let token = JoinToken {
                     secret: secret.clone(),
@@ -59,8 +42,7 @@ impl Applier<'_> {
             JoinCmd::Withdraw { id, .. } => match self.state.joining.tokens.remove(id) {
                 Some(_) => Response::Done,
                 None => {
-                    let why =
-                        format!("there is no join token `{id}`: `grayfin token list` shows all");
+                    let why = refusals::no_such_token(id);
                     Response::refused(Code::NoSuchObject, why)
                 }
             },
@@ -89,16 +71,10 @@ impl Applier<'_> {
             if self.is_join_retry(token, usage, join) {
                 return Response::Done;
             }
-            return join_refusal(format!(
-                "the join token was used by `{}`, and is good for one only: `grayfin token \
-                 create` makes a new one",
-                usage.by
-            ));
+            return join_refusal(refusals::token_used(&usage.by));
         }
         if self.at_ms >= token.until_ms {
-            return join_refusal(
-                "the join token has expired: `grayfin token create` makes a new one",
-            );
+            return join_refusal(refusals::TOKEN_EXPIRED);
         }
 
         let scope = token.admits.clone();
@@ -152,14 +128,12 @@ impl Applier<'_> {
                 }
                 Ok(TokenUse::coordinator_name(*id))
             }
-            (Joiner::Host { .. }, TokenScope::Coordinator) => Err(join_refusal(
-                "the join token is for a coordinator: `grayfin setup --join HOST:PORT` takes \
-                     it",
-            )),
-            (Joiner::Coordinator(_), TokenScope::Host(_)) => Err(join_refusal(
-                "the join token is for a host: `grayfin token create --coordinator` makes one \
-                     for a coordinator",
-            )),
+            (Joiner::Host { .. }, TokenScope::Coordinator) => {
+                Err(join_refusal(refusals::TOKEN_OF_COORDINATOR))
+            }
+            (Joiner::Coordinator(_), TokenScope::Host(_)) => {
+                Err(join_refusal(refusals::TOKEN_OF_HOST))
+            }
         }
     }
 
@@ -220,7 +194,7 @@ impl Applier<'_> {
                 record.dead_nodes.clear();
                 return Response::Done;
             }
-            let why = format!("there is no host `{host}`: `grayfin hosts` lists all");
+            let why = refusals::no_such_host(host);
             return Response::refused(Code::NoSuchObject, why);
         };
 
@@ -256,12 +230,7 @@ impl Applier<'_> {
             return Some(lock_refusal(held));
         }
         if let Some(broken) = self.state.broken.iter().find(|broken| &broken.host == host) {
-            let why = format!(
-                "a lock of `{host}` was broken and is not closed yet: start the host and its \
-                 agent, and it closes automatically; if the host had failed, `grayfin explain {}` \
-                 says what brings it up",
-                broken.rollout
-            );
+            let why = refusals::broken_lock_is_open(host, &broken.rollout);
             return Some(Response::refused(Code::LockOpen, why));
         }
 
@@ -270,11 +239,7 @@ impl Applier<'_> {
         if let Some(active) = active {
             return Some(Response::refused(
                 Code::ClusterBusy,
-                format!(
-                    "rollout `{}` of `{}` has not ended: wait for it, or `grayfin rollout abort \
-                     {}`",
-                    active.id, active.cluster, active.id
-                ),
+                refusals::rollout_is_active(&active.id, &active.cluster),
             ));
         }
         let has_unrestored_settings =

@@ -14,7 +14,8 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{Applier, windows},
+    advice::windows,
+    apply::Applier,
     state::{
         CloseAs, HostLock, Hosts, LockStage, OrderBody, OrderKind, PermitRecord, Promise,
         StagingProgress, State,

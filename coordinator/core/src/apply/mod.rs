@@ -6,34 +6,29 @@
 //! No command is assumed to be applicable: it may have been decided on an older state, or be a
 //! duplicate. A command that no longer applies gets [`Response::Ignored`] and changes nothing.
 
-pub mod absent_agents;
-pub(crate) mod alarms;
-pub(crate) mod caveats;
-pub mod clocks;
-pub mod cluster_names;
-pub(crate) mod control;
-pub mod data_loss;
-pub mod dead_hosts;
-pub(crate) mod deadlines;
+mod alarms;
+mod caveats;
+mod clocks;
+mod cluster_names;
+mod control;
+pub(crate) mod data_loss;
+mod deadlines;
 pub mod event_log;
 pub mod failures;
-pub mod history;
+mod history;
 pub(crate) mod host_agents;
 mod invariants;
-pub(crate) mod joining;
-pub mod left_down;
+mod joining;
+mod left_down;
 pub mod locks;
-pub mod lost_state;
-pub mod notifications;
-pub mod operator_actions;
+mod lost_state;
+mod notifications;
 mod outages;
-pub(crate) mod remaining;
 pub mod requests;
-pub(crate) mod rollback;
+mod rollback;
 pub(crate) mod rollout;
-pub(crate) mod temporary_settings;
-pub mod turns;
-pub mod windows;
+mod temporary_settings;
+mod turns;
 pub(crate) mod workload;
 
 use grayfin_types::{
@@ -47,6 +42,7 @@ use grayfin_types::{
 pub use self::invariants::{ALL, Violation, check_invariants, check_transition};
 use crate::{
     Hasher,
+    advice::deadlines::shown_waits,
     state::{
         CanaryPhase, HostRun, LockStage, OrderKind, State,
         commands::{Cmd, Response, StampedCmd},
@@ -349,7 +345,7 @@ impl<'a> Applier<'a> {
     /// The log has alarms and deadlines as reasons of a wait.
     pub(crate) fn emit_waits(&mut self, id: &RolloutId) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let reasons = deadlines::shown_waits(self.state, rollout, rollout.waiting.clone());
+        let reasons = shown_waits(self.state, rollout, rollout.waiting.clone());
         self.emit(id, "coordinator", EventBody::Waiting { reasons });
     }
 

@@ -18,13 +18,14 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
-        Applier,
+    advice::refusals,
+    advice::{
         failures::unfinished_soak,
         operator_actions::{fix_remedy, next_request},
         rollback,
         windows::partner_busy_reason,
     },
+    apply::Applier,
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, Halt, HostRun, LockStage, PendingHostAction, Rollout,
         StagingProgress, TURNS_KEPT, WatchedProcesses, commands::Response, rollout::RolloutStart,
@@ -60,11 +61,7 @@ impl Applier<'_> {
         if let Some(active) = self.state.active_rollout(cluster) {
             return Response::refused(
                 Code::ClusterBusy,
-                format!(
-                    "rollout `{}` of `{cluster}` is {}: wait for its end, or `grayfin rollout \
-                     abort {}`",
-                    active.id, active.state, active.id
-                ),
+                refusals::cluster_is_busy(&active.id, cluster, active.state),
             );
         }
 

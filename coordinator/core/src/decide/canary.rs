@@ -12,13 +12,15 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{Applier, data_loss, windows::is_postponed},
+    advice::{data_loss, windows::is_postponed},
+    apply::Applier,
+    apply::data_loss::record_loss,
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
-    state::read_back::ReadBackPurpose,
     state::{
         CanaryPhase, OrderBody, OrderKind, ReadBackRound, Rollout, State, WriterStatus,
         commands::{CanaryReported, Cmd, Response},
+        read_back::ReadBackPurpose,
     },
 };
 
@@ -235,7 +237,7 @@ impl Applier<'_> {
     fn conclude_read_back(&mut self, report: &CanaryReported) {
         let Some(rollout) = self.state.rollouts.get_mut(&report.rollout) else { return };
         let had_loss = rollout.loss.is_some();
-        data_loss::record(rollout);
+        record_loss(rollout);
         let is_late_loss = rollout.state.is_final() && !had_loss && rollout.loss.is_some();
         let cluster = rollout.cluster.clone();
         let is_round_done = rollout.canary.is_round_answered();

@@ -4,7 +4,7 @@
 use grayfin_types::{ClusterId, Code, rollout::RolloutState};
 
 use crate::{
-    apply::windows::is_postponed,
+    advice::windows::is_postponed,
     decide::{RolloutDecider, halted},
     gates::{Gate, GatePhase, failures::clearing_checks},
     state::{HostRun, Rollout, State, verdicts::verdict},

@@ -10,18 +10,18 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         deadlines::running_step,
         operator_actions::is_busy,
         windows::{WindowFit, next_opening},
     },
     decide::quiet_wait::next_announced_ms,
     gates::Gate,
-    state::verdicts::verdict,
     state::{
         Rollout, State,
         commands::{Cmd, NotificationAction},
         deadlines::{WaitClass, WaitClocks},
+        verdicts::verdict,
         workload::FEED_WAIT_MS,
     },
     view::{View, timers::WaitTimer},

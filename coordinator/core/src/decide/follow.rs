@@ -16,14 +16,15 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         data_loss, operator_actions, temporary_settings::outstanding_settings, turns,
         windows::is_postponed,
     },
     decide::{Actions, RolloutDecider, proofs, vouching},
     gates::{self, GateInput, GatePhase, evidence::feeds},
-    state::read_back::ReadBackPurpose,
-    state::{HostRun, LockStage, State, commands::Cmd, verdicts::verdict},
+    state::{
+        HostRun, LockStage, State, commands::Cmd, read_back::ReadBackPurpose, verdicts::verdict,
+    },
     view::{Soak, View},
 };
 

@@ -2,7 +2,7 @@
 //! needs no lock.
 
 use crate::{
-    apply::windows::is_postponed,
+    advice::windows::is_postponed,
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
     state::{HostRun, commands::Cmd},

@@ -75,13 +75,13 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         absent_agents::agent_remedy,
         history::rewind_reason,
-        locks,
         operator_actions::{self, Work},
         turns,
     },
+    apply::locks,
     gates::{
         GateInput, GatePhase, cluster::host_agents::login_failures, workload::traffic::Traffic,
     },
@@ -226,7 +226,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Actions {
     decision.commands.extend(alarms::drive(state, view, now_ms));
     decision.commands.extend(proofs::drive(state, view, now_ms));
     decision.commands.extend(outages::drive(state, view, now_ms));
-    decision.commands.extend(crate::apply::cluster_names::returned_clusters(state, view));
+    decision.commands.extend(crate::advice::cluster_names::returned_clusters(state, view));
 
     decision.requests = desired_requests(state, view);
     quiet_wait::skip_probes(state, view, &mut decision, now_ms);

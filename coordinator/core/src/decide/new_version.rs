@@ -12,7 +12,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{data_loss, operator_actions::is_busy},
+    advice::{data_loss, operator_actions::is_busy},
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase, evidence::writes, new_version::serving},
     state::{commands::Cmd, verdicts::verdict},

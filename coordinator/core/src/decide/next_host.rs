@@ -8,14 +8,15 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         absent_agents::agent_remedy,
         failures::unfinished_soak,
-        locks, operator_actions,
+        operator_actions,
         temporary_settings::{missing_protection, skipped_settings},
         turns,
         windows::is_postponed,
     },
+    apply::locks,
     decide::{REASONS_MAX, RolloutDecider},
     gates::{self, Gate, GateInput, GatePhase, new_version::serving},
     state::{HostLock, LockStage, Rollout, StagingProgress, State, commands::Cmd},

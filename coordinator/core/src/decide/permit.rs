@@ -12,17 +12,17 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
-        locks,
+    advice::{
         operator_actions::{self, Work},
         temporary_settings::missing_protection,
         turns,
     },
+    apply::locks,
     gates::{self, GateInput, GatePhase},
-    state::verdicts::verdict,
     state::{
         HostLock, LockStage, Rollout, State,
         commands::{Cmd, PermitDecision},
+        verdicts::verdict,
     },
     view::View,
 };

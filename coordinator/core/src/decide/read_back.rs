@@ -6,14 +6,13 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         absent_agents::remedy_or_declare_dead,
         data_loss,
         operator_actions::{self, Work},
     },
     decide::RolloutDecider,
-    state::read_back::ReadBackPurpose,
-    state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd},
+    state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd, read_back::ReadBackPurpose},
 };
 
 /// Timeout for the response to a canary check, after which it is requested again. Reading back a

@@ -14,7 +14,8 @@ use grayfin_types::{
 use serde::Serialize;
 
 use crate::{
-    apply::{Applier, windows::is_postponed},
+    advice::windows::is_postponed,
+    apply::Applier,
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
     state::{

@@ -16,13 +16,14 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::temporary_settings::{
+    advice::temporary_settings::{
         copies_elsewhere, is_up, needed_settings, outstanding_settings, would_fill_others,
     },
     decide::RolloutDecider,
-    state::deadlines::WaitClass,
-    state::verdicts::verdict,
-    state::{HostLock, HostRun, LockStage, Rollout, State, commands::Cmd},
+    state::{
+        HostLock, HostRun, LockStage, Rollout, State, commands::Cmd, deadlines::WaitClass,
+        verdicts::verdict,
+    },
     view::View,
 };
 

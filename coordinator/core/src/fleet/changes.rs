@@ -11,7 +11,8 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{Applier, failures::spares_version, operator_actions::may_have_started_new},
+    advice::operator_actions::may_have_started_new,
+    apply::{Applier, failures::spares_version},
     fleet::{self, ensure_can_start},
     gates::software,
     state::{

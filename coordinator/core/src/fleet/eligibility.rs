@@ -12,7 +12,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::windows::{
+    advice::windows::{
         self, WindowFit, closed_reason, first_fit, fleet_hold_reason, next_opening,
         partner_busy_reason, status_command, wave_failure_reason, wave_name, with_margin,
     },

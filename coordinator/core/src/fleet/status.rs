@@ -16,7 +16,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         deadlines::shown_waits,
         windows::{self, closed_reason, wave_name},
     },
@@ -280,7 +280,7 @@ impl FleetRolloutView<'_> {
         };
 
         // A later rollout may have replaced the target.
-        let successor = crate::apply::rollback::successor(self.state, rollout);
+        let successor = crate::advice::rollback::successor(self.state, rollout);
         let has_target = |run: &&HostRun| match successor {
             Some(successor) => successor.installed_version(&run.host) == Some(&rollout.plan.target),
             None => run.phase() == HostPhase::Done,
@@ -332,7 +332,7 @@ impl FleetRolloutView<'_> {
             format!("`{}`", grayfin_types::ways_out::repair_command(cluster))
         } else if self.fleet_rollout.ended_ms.is_some() {
             let request = match rollout {
-                Some(rollout) => crate::apply::operator_actions::next_request(self.state, rollout),
+                Some(rollout) => crate::advice::operator_actions::next_request(self.state, rollout),
                 None => self.fleet_rollout.options.plan_request(cluster, target, ""),
             };
             format!("`{}`", request.start_command())

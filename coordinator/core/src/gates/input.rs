@@ -16,7 +16,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{absent_agents::agent_remedy, operator_actions::reprobe_remedy},
+    advice::{absent_agents::agent_remedy, operator_actions::reprobe_remedy},
     gates::Gate,
     state::{Rollout, State},
     view::{ChunkScan, View, cluster::Topology, is_majority, votes_for},

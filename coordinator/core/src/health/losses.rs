@@ -8,7 +8,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::operator_actions::{is_busy, start_now_remedy},
+    advice::operator_actions::{is_busy, start_now_remedy},
     gates::{GateInput, GatePhase},
     health::{
         self, Concern, Health, NodeState,

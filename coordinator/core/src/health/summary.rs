@@ -11,7 +11,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::alarms::mute_hint,
+    advice::alarms::mute_hint,
     health::{
         self, Health, NodeState,
         clients::{ProbeState, ServingNode},

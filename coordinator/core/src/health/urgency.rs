@@ -6,7 +6,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         data_loss,
         failures::{acknowledge_target, mixed_versions},
     },

@@ -30,7 +30,7 @@ use grayfin_types::{
 pub use self::unattended::note_finding;
 use crate::{
     Hasher,
-    apply::turns,
+    advice::turns,
     decide::next_host,
     gates::{
         self, Gate, GateInput, GatePhase,

@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::windows::{WindowFit, clock_reason, closed_reason, first_fit, with_margin},
+    advice::windows::{WindowFit, clock_reason, closed_reason, first_fit, with_margin},
     gates::{
         self, Gate, GateInput,
         workload::{memory, row_loss},

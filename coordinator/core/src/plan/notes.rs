@@ -14,7 +14,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{caveats::replaced_edits, windows::inverted_calendar_warning},
+    advice::{caveats::replaced_edits, windows::inverted_calendar_warning},
     gates::{
         GateInput,
         evidence::{feeds, subscriptions},

@@ -9,7 +9,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{data_loss, notifications, turns},
+    advice::{data_loss, notifications, turns},
     status_view::hosts::{self, is_rolling_back},
 };
 

@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         data_loss, failures,
         operator_actions::{self, Work},
         temporary_settings::outstanding_settings,
@@ -424,8 +424,8 @@ fn waits_and_obstacles(state: &State, view: &View, rollout: &Rollout, now_ms: u6
     } else {
         decide(state, view, now_ms).waiting.remove(&rollout.id).unwrap_or_default()
     };
-    crate::apply::dead_hosts::update_reasons(state, rollout, &mut waiting);
-    let mut waiting = crate::apply::deadlines::shown_waits(state, rollout, waiting);
+    crate::advice::dead_hosts::update_reasons(state, rollout, &mut waiting);
+    let mut waiting = crate::advice::deadlines::shown_waits(state, rollout, waiting);
     add_obstacles(state, view, rollout, &mut waiting, now_ms);
     waiting
 }
@@ -620,7 +620,7 @@ fn describe_rollback(state: &State, rollout: &Rollout, current_host: Option<&Hos
     if rollout.plan.kind().is_rollback() {
         return "this rollout is one".to_owned();
     }
-    if let Some(Rollout { id, .. }) = crate::apply::rollback::successor(state, rollout) {
+    if let Some(Rollout { id, .. }) = crate::advice::rollback::successor(state, rollout) {
         return format!("rollout {id} has replaced software since: `grayfin explain {id}`");
     }
 

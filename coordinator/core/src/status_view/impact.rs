@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     State, View,
-    apply::{
+    advice::{
         failures::{mixed_versions, owes_soak},
         remaining::is_restart_unfinished,
     },

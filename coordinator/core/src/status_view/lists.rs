@@ -17,7 +17,7 @@ use grayfin_types::{
 
 use crate::{
     State, View,
-    apply::{
+    advice::{
         absent_agents::renamed_remedy, data_loss, dead_hosts, deadlines::shown_waits, failures,
         history::rewind_reason,
     },
@@ -25,8 +25,7 @@ use crate::{
     forecast::Forecast,
     gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
     health,
-    state::verdicts::verdict,
-    state::{HostRun, LockStage, Registration, Rollout},
+    state::{HostRun, LockStage, Registration, Rollout, verdicts::verdict},
     status_view::{self, hosts::explain, join_alike},
     view::{
         cluster::{Topology, join_remedy},
@@ -71,7 +70,7 @@ pub fn describe(
 fn turn_silence_ms(rollout: &Rollout, live: Option<(&View, u64)>) -> Option<u64> {
     let (view, now_ms) =
         live.filter(|_| rollout.plan.kind().is_turn() && !rollout.state.is_final())?;
-    Some(crate::apply::turns::silence_ms(view, rollout, now_ms))
+    Some(crate::advice::turns::silence_ms(view, rollout, now_ms))
 }
 
 /// All rollouts, newest first, each with its status view. The views of finished rollouts omit their
@@ -386,7 +385,7 @@ fn machine_problems(
     problems.extend(drift.map(|finding| {
         host_problem(Code::ExecutableReplaced, format!("{finding}; its upgrade would have no undo"))
     }));
-    let skew = crate::apply::clocks::host_skew(view, &registration.host);
+    let skew = crate::advice::clocks::host_skew(view, &registration.host);
     problems.extend(skew.map(|it| host_problem(Code::ClockSkew, it)));
     if let Some(why) = &registration.stale_ledger {
         problems.push(host_problem(Code::StaleLedger, why.clone()));

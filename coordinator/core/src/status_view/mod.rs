@@ -26,12 +26,11 @@ use grayfin_types::{
 
 use self::headline::{current_host, staging_headline};
 use crate::{
-    apply::{
+    advice::{
         data_loss,
-        failures::spares_version,
-        locks,
         operator_actions::{self, RolloutAction},
     },
+    apply::{failures::spares_version, locks},
     decide::vouching,
     forecast::Forecast,
     gates::{self, Gate, GateInput, GatePhase},
@@ -568,7 +567,7 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
     let is_lent = rollout.hosts.iter().any(HostRun::is_lent);
     let is_over = rollout.plan.kind().is_turn() && verbs.is_empty() && !is_lent;
     let is_blocked =
-        verbs.is_empty() && crate::apply::dead_hosts::blocks_rollouts(state, &rollout.cluster);
+        verbs.is_empty() && crate::advice::dead_hosts::blocks_rollouts(state, &rollout.cluster);
     if rollout.state == RolloutState::Succeeded || is_over || is_blocked {
         return Vec::new();
     }
@@ -582,7 +581,7 @@ fn available_actions(state: &State, rollout: &Rollout, wall_ms: u64) -> Vec<Oper
         } else if state.has_failed_hosts(&rollout.cluster) {
             (ActionKind::Repair, "repair the failed host")
         } else if operator_actions::has_failed_target(state, rollout)
-            || crate::apply::rollback::has_failed(state, rollout)
+            || crate::advice::rollback::has_failed(state, rollout)
         {
             (ActionKind::Start, "upgrade to a version with the fix")
         } else {

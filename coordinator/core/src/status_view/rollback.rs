@@ -4,7 +4,7 @@
 use grayfin_types::rollout::HostPhase;
 
 use crate::{
-    apply::{
+    advice::{
         operator_actions::{RolloutAction, may_have_started_new},
         rollback::{RollbackOffer, has_ever_failed, offer},
     },
@@ -22,7 +22,7 @@ pub(super) fn describe_offer(state: &State, rollout: &Rollout) -> Option<String>
     } else {
         format!("possible to {previous}, at the risk that `grayfin help rollback` names")
     };
-    if crate::apply::dead_hosts::blocks_rollouts(state, &rollout.cluster) {
+    if crate::advice::dead_hosts::blocks_rollouts(state, &rollout.cluster) {
         text = "not before the dead machine is replaced".to_owned();
     } else if rollout.state.is_final() && !state.has_failed_hosts(&rollout.cluster) {
         text = format!("{text}: `{} --watch`", request.start_command());

@@ -11,14 +11,14 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
-        assume,
+    advice::{
         left_down::disk_risk,
         operator_actions::{
             Work, has_failed_before_start, host_without_undo, is_busy, is_left_down_at_abort,
             is_undo_impossible, locked_host, read_only_reason,
         },
     },
+    apply::assume,
     state::{HostRun, Rollout, State, verdicts::verdict},
     view::{HostView, View},
 };

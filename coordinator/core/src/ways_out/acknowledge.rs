@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{failures::shares_machine, left_down::acknowledgement_blocker},
+    advice::{failures::shares_machine, left_down::acknowledgement_blocker},
     gates::{Gate, failures::is_acknowledged},
     state::{CheckVerdict, Failure, Rollout, verdicts::verdict},
     ways_out::situation::Situation,

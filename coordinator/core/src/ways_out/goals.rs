@@ -18,12 +18,13 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
-        failures::{halt_causes::add_cause, is_failed_start, owes_soak},
+    advice::{
+        failures::owes_soak,
         operator_actions::{RolloutAction, can_leave_down, possible_actions, start_now_remedy},
         remaining::{restart_to_finish, unrestarted_hosts},
         rollback::{has_ever_failed, rollbacks_from},
     },
+    apply::failures::{halt_causes::add_cause, is_failed_start},
     gates::{
         self, Gate, GateInput, GatePhase,
         evidence::memory,

@@ -11,7 +11,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::data_loss,
+    advice::data_loss,
     gates::{self, Gate, GateInput, GatePhase},
     plan::{self, Audience, Target},
     state::{Rollout, State},

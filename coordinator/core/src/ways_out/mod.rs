@@ -31,7 +31,7 @@ pub use self::screens::{
 };
 use self::{abort::Ending, judge::Judge, situation::Situation};
 use crate::{
-    apply::remaining::rollouts_of,
+    advice::remaining::rollouts_of,
     plan,
     state::{Rollout, State},
     status_view::impact,

@@ -6,7 +6,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         data_loss,
         failures::{mixed_versions, owes_soak},
         remaining::{is_restart_unfinished, unrestarted_hosts},

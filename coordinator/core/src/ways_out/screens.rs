@@ -11,7 +11,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         failures::{mixed_versions, owes_soak},
         remaining::unrestarted_hosts,
     },

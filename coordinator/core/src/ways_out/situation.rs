@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{remaining::requested_rollout, rollback, temporary_settings::is_up},
+    advice::{remaining::requested_rollout, rollback, temporary_settings::is_up},
     gates::{failures::is_acknowledged, host_version},
     state::{FailedHost, Failure, FailureCause, Rollout, State, verdicts::verdict},
     ways_out::{judge::Judge, rollouts_of},

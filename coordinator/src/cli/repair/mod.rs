@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, builder::TypedValueParser};
 use grayfin_coordinator_core::{
-    apply::operator_actions::start_agent_remedy, ways_out::workload_overrides,
+    advice::operator_actions::start_agent_remedy, ways_out::workload_overrides,
 };
 use grayfin_proto::{
     documents,

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use grayfin_coordinator_core::apply::turns::ToolExit;
+use grayfin_coordinator_core::advice::turns::ToolExit;
 use procfs_core::{
     FromRead,
     process::{Stat, Status},

@@ -9,7 +9,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     State,
-    apply::absent_agents::{expired_certificate_remedy, rejoin_remedy},
+    advice::absent_agents::{expired_certificate_remedy, rejoin_remedy},
 };
 use grayfin_proto::{
     certificates::Identity,

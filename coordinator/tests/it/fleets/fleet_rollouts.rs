@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::notifications::WaitTracker,
+    advice::notifications::WaitTracker,
     fleet::{self, Candidate, preflight_outcome},
     gates::Gate,
     state::{

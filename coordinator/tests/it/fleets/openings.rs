@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
-    apply::windows::{WindowFit, first_fit, with_margin},
+    advice::windows::{WindowFit, first_fit, with_margin},
     state::{AppliedSettings, Fleet},
 };
 use grayfin_types::{

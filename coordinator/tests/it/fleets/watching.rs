@@ -1,7 +1,7 @@
 //! Clusters after their upgrade: they are watched, and a node that goes down there stops all others.
 
 use grayfin_coordinator_core::{
-    apply::notifications::WaitTracker, fleet, state::fleet::FleetRolloutAction,
+    advice::notifications::WaitTracker, fleet, state::fleet::FleetRolloutAction,
 };
 use grayfin_types::{
     Code, HostId, NodeAlias,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
     Cmd, State,
-    apply::operator_actions,
+    advice::operator_actions,
     state::commands::{
         Control, ControlAction, LedgerClaims, OrderAnswered, PermitDecision, PromiseAnswered,
         Register, TurnChange,

@@ -7,7 +7,8 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd, State, View,
-    apply::{apply, turns::ToolExit},
+    advice::turns::ToolExit,
+    apply::apply,
     decide,
     state::{HostLock, LockStage, OrderKind, commands::TurnChange, rollout::RolloutStart},
     view::AgentConnection,

@@ -5,7 +5,7 @@ use std::ops::Range;
 use grayfin_agent_core::host_sequence::ActionOutcome;
 use grayfin_coordinator_core::{
     Response,
-    apply::operator_actions::{RolloutAction, possible_actions},
+    advice::operator_actions::{RolloutAction, possible_actions},
     state::commands::ControlAction,
 };
 use grayfin_types::{Token, ids::NodeRole, plan::PlanRequest, rollout::HostPhase};

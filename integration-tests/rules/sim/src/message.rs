@@ -51,6 +51,7 @@ pub enum FromHost {
 
 /// An event in the simulation's queue.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most events in the queue are messages")]
 pub enum SimEvent {
     /// The cluster's own time passes.
     Tick,

@@ -4,7 +4,7 @@
 use grayfin_agent_core::host_sequence::Phase;
 use grayfin_coordinator_core::{
     Response,
-    apply::{lost_state, operator_actions},
+    advice::{lost_state, operator_actions},
     state::{LockStage, commands::ControlAction},
 };
 use grayfin_types::{Code, HostId, RolloutId, Token, host_sequence::SequenceState, step::Step};

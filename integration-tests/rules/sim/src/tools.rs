@@ -10,7 +10,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::turns::{RENEWAL_FRESH_MS, ToolExit},
+    advice::turns::{RENEWAL_FRESH_MS, ToolExit},
     plan,
     state::{
         HostRun, Rollout, TurnHandover,

@@ -238,3 +238,14 @@ fn the_host_agent_listens_on_no_port() {
         .collect();
     assert_eq!(listens, Vec::<PathBuf>::new(), "docs/operate/security.md says otherwise");
 }
+
+#[test]
+fn transitions_word_no_command() {
+    for (path, text) in every_source() {
+        if path.starts_with(existing("coordinator/core/src/apply")) {
+            let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+            let line = code.find(|line| line.contains("`grayfin ") || line.contains("\"grayfin "));
+            assert_eq!(line, None, "move it from {} to `advice`", path.display());
+        }
+    }
+}

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use grayfin_types::{ClusterId, Code, HostId, RolloutId, rollout::LossAcknowledgement};
 
 use crate::{
+    advice::refusals,
     apply::Applier,
     state::{
         OrderBody, OrderKind, Rollout,
@@ -117,10 +118,7 @@ impl Applier<'_> {
         if let Some(Rollout { id, .. }) =
             self.state.unfinished_rollouts().find(|it| rollouts.contains(&it.id))
         {
-            return wrong_state(format!(
-                "rollout {id} still judges it: let it pass its soak, or `grayfin rollout abort \
-                 {id}` first"
-            ));
+            return wrong_state(refusals::host_is_soaking(id));
         }
 
         let by = control.by.clone();

@@ -9,7 +9,8 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{Applier, data_loss},
+    advice::data_loss,
+    apply::Applier,
     state::{
         FailedHost, Failure, FailureCause, HostRun, Rollout, State, VERSIONS_MAX,
         gate::Gate,

@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::temporary_settings::{CANCEL, copies_elsewhere},
+    advice::temporary_settings::{CANCEL, copies_elsewhere},
     gates::{GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
 };
 

@@ -69,7 +69,7 @@ pub(in crate::gates) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
             "a rolling upgrade needs DolphinDB controllers on at least three hosts: add some, or \
              plan an outage with `grayfin help outage.md`"
         } else if !input.state.dead_nodes(input.cluster).is_disjoint(&controllers) {
-            crate::apply::dead_hosts::REPLACE_REMEDY
+            crate::advice::dead_hosts::REPLACE_REMEDY
         } else {
             "start the DolphinDB controllers that do not answer; this has no override"
         };

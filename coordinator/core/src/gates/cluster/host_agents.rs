@@ -17,7 +17,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         absent_agents::{expired_certificate_remedy, remedy_or_declare_dead},
         dead_hosts::removed_host_remedy,
         history::rewind_reason,
@@ -148,7 +148,7 @@ pub(in crate::gates) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
 
     if input.phase == GatePhase::Start
         && let Some(skew) =
-            crate::apply::clocks::cluster_skew(input.state, input.view, input.cluster)
+            crate::advice::clocks::cluster_skew(input.state, input.view, input.cluster)
     {
         verdict.set_note(format!("{skew} ({})", Code::ClockSkew));
     }

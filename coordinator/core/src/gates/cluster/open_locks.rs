@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use grayfin_types::{ClusterId, Code, HostId, Remedy, Token, reason::Reason, rule::rule_enforced};
 
 use crate::{
-    apply::{locks, operator_actions, turns},
+    advice::{operator_actions, turns},
+    apply::locks,
     gates::{GateInput, GatePhase, GateResult, GateVerdict},
     state::{Registration, State},
     view::View,
@@ -71,7 +72,7 @@ fn check_left_down_hosts(
             && (cluster == input.cluster || input.hosts.len() == 1);
         if !is_next && rule_enforced("left-down-host-first") {
             let mut why =
-                crate::apply::failures::left_down_reason(input.state, cluster, &record.failure);
+                crate::advice::failures::left_down_reason(input.state, cluster, &record.failure);
             // The repair is a new rollout of that cluster, so it cannot start before this one has
             // ended.
             if let Some(rollout) = input.rollout.filter(|it| it.cluster == *cluster) {

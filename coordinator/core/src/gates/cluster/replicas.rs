@@ -17,7 +17,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::absent_agents::agent_remedy,
+    advice::absent_agents::agent_remedy,
     gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
     state::{Rollout, State},
     view::under_replicated,

@@ -10,9 +10,8 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{absent_agents::agent_remedy, failures::finish_upgrade_remedy},
-    gates::Note,
-    gates::{GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target},
+    advice::{absent_agents::agent_remedy, failures::finish_upgrade_remedy},
+    gates::{GateInput, GateResult, GateVerdict, Note, check_each_host, host_version, is_target},
     state::State,
     view::View,
 };

@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::failures::acknowledge_target,
+    advice::failures::acknowledge_target,
     gates::{
         GateInput,
         evidence::{EvidenceState, Outcome, Reaction},

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use grayfin_types::{Code, HostId, NodeAlias, ids::NodeRole, reason::Reason};
 
 use crate::{
-    apply::failures::{describe_host, repair_remedy},
+    advice::failures::{describe_host, repair_remedy},
     gates::{self, Gate, GateInput, GateResult, GateVerdict, failures::clearing_checks},
     state::{FailedHost, Failure, verdicts::verdict},
 };

@@ -14,13 +14,12 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         failures::{has_soaked, owes_soak, unfinished_soak},
         rollback::rollbacks_from,
     },
-    gates::Note,
     gates::{
-        Gate, GateInput, GateResult, GateVerdict,
+        Gate, GateInput, GateResult, GateVerdict, Note,
         evidence::{self, subscriptions},
         new_version::serving,
     },

@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::operator_actions::reprobe_remedy,
+    advice::operator_actions::reprobe_remedy,
     gates::{GateInput, GateResult, GateVerdict},
     state::{HostRun, WatchedProcesses},
 };

@@ -3,7 +3,7 @@
 use grayfin_types::{Code, HostId, Remedy, reason::Reason};
 
 use crate::{
-    apply::clocks,
+    advice::clocks,
     gates::{GateInput, GateResult, GateVerdict, new_version::serving},
 };
 

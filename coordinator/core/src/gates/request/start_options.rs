@@ -12,14 +12,14 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
-        data_loss, locks,
+    advice::{
+        data_loss,
         temporary_settings::outstanding_settings,
         windows::{hold_reason, partner_busy_reason},
     },
+    apply::locks,
     forecast::downtime_ms,
-    gates::Note,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, Note},
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
     view::LiveCanary,
 };

@@ -7,10 +7,9 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::windows::closed_reason,
+    advice::windows::closed_reason,
     forecast::Forecast,
-    gates::Note,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, Note},
     view::View,
 };
 

@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::caveats::edits_lost_since,
+    advice::caveats::edits_lost_since,
     gates::{
         GateInput, GateResult, Note, check_each_host, is_target,
         software::{added_packages, transfer_state},

@@ -10,9 +10,8 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::windows::{WindowFit, first_fit},
-    gates::Note,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
+    advice::windows::{WindowFit, first_fit},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, Note, check_each_host},
 };
 
 /// An expiry within so many days of the start gets a note: a renewal takes the vendor some time.

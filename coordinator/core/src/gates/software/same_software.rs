@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::failures::accept_lost_undos,
+    advice::failures::accept_lost_undos,
     gates::{
         GateInput, GatePhase, GateResult, check_each_host, input::unidentified_executable,
         is_target, software::rollback::version_problem,

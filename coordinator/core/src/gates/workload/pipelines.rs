@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::failures::unfinished_soak,
+    advice::failures::unfinished_soak,
     gates::{
         Gate, GateInput, GatePhase, GateResult, GateVerdict, Note, remedies::accept_loss_remedy,
     },

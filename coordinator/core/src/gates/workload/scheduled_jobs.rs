@@ -9,13 +9,12 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{
+    advice::{
         clocks,
         windows::{WindowFit, next_opening, with_margin},
     },
     forecast::{Forecast, downtime_ms},
-    gates::Note,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
+    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, Note},
 };
 
 /// A gap that is to be waited for also needs time for the grant.

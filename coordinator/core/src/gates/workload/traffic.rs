@@ -16,7 +16,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::failures::unfinished_soak,
+    advice::failures::unfinished_soak,
     gates::{self, Gate, GateInput, GatePhase, GateResult, GateVerdict, REASONS_MAX},
     state::{FailedHost, HostRun, Rollout, State, verdicts::verdict},
     view::View,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
-    apply::absent_agents::{confirmed_addresses, expired_certificate_remedy, former_name_refusal},
+    advice::absent_agents::{confirmed_addresses, expired_certificate_remedy, former_name_refusal},
     gates::Gate,
     state::JoinRecord,
     status_view::lists,

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::lost_state,
+    advice::lost_state,
     state::commands::{ControlAction, LedgerClaims, Register},
     status_view::hosts::explain,
 };

@@ -1,7 +1,7 @@
 //! What is queued for the site: good news displaces no bad news, and a pause is no failure.
 
 use grayfin_coordinator_core::{
-    apply::notifications::is_pause,
+    advice::notifications::is_pause,
     state::{WAITING_MAX, commands::ControlAction},
 };
 use grayfin_types::{notifications::Notification, plan::CanarySpec, rollout::RolloutState};

@@ -3,7 +3,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::operator_actions::{self, RolloutAction},
+    advice::operator_actions::{self, RolloutAction},
     state::commands::ControlAction,
     status_view::hosts::explain,
 };

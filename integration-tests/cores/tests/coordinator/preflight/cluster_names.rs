@@ -1,7 +1,7 @@
 //! A name is not a cluster.
 
 use grayfin_coordinator_core::{
-    Cmd, Response, apply::cluster_names::rename_warnings, gates::Gate, packages::package_lines,
+    Cmd, Response, advice::cluster_names::rename_warnings, gates::Gate, packages::package_lines,
     state::joining::JoinCmd,
 };
 use grayfin_types::{Code, Generation, host::HostFacts, reason::Observed, rollout::RolloutState};

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::left_down,
+    advice::left_down,
     decide::site_check,
     gates::failures,
     state::{

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::dead_hosts,
+    advice::dead_hosts,
     gates::failures,
     state::{commands::ControlAction, joining::JoinCmd},
     status_view::{hosts::explain, lists},

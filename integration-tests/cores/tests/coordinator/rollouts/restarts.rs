@@ -194,7 +194,7 @@ fn a_printed_command_omits_a_start_time_that_has_passed() {
     assert!(world.start(&request).ready);
     world.abort();
     let command = |wall_ms| {
-        grayfin_coordinator_core::apply::operator_actions::suggested_commands(
+        grayfin_coordinator_core::advice::operator_actions::suggested_commands(
             &world.state,
             &world.state.rollouts[&world.id],
             wall_ms,

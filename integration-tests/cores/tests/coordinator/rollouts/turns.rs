@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    apply::turns::{RENEWAL_TIMEOUT_MS, ToolExit},
+    advice::turns::{RENEWAL_TIMEOUT_MS, ToolExit},
     gates::Gate,
     state::{
         FINISHED_KEPT, TURNS_KEPT,

@@ -1,7 +1,7 @@
 //! An operator who types printed commands. It knows nothing but the values of their placeholders.
 
 use grayfin_coordinator_core::{
-    Response, apply::left_down, gates::failures, state::commands::ControlAction,
+    Response, advice::left_down, gates::failures, state::commands::ControlAction,
 };
 use grayfin_types::{
     plan::{CanarySpec, PlanRequest},

@@ -219,7 +219,7 @@ async fn printed_now(lab: &Lab, id: &str, run: &Run) -> Result<anyhow::Result<Pr
     }
     // An operator judges by the raw answer.
     let quoting = status.waiting.iter().filter(|reason| reason.evidence.contains("` answered"));
-    let texts = quoting.flat_map(|reason| [&reason.evidence, &reason.remedy]);
+    let texts = quoting.flat_map(|reason| [&reason.evidence, reason.remedy.as_str()]);
     let mut printed = Printed::default();
     for quoted in texts.flat_map(|text| text.split('`')) {
         let typed = words(quoted);

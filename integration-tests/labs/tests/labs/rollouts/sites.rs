@@ -23,7 +23,8 @@ async fn is_told(lab: &Lab, words: &[&str]) -> anyhow::Result<()> {
         let answer = lab.preflight(TO, &CANARY).await.map_err(|error| format!("{error:#}"))?;
         let reasons = answer.findings.iter().flat_map(|finding| finding.decision.reasons());
         let notes = answer.preflight.iter().flat_map(|preflight| &preflight.notes);
-        let told: Vec<&String> = notes.chain(reasons.map(|reason| &reason.remedy)).collect();
+        let told: Vec<&str> =
+            notes.map(String::as_str).chain(reasons.map(|reason| reason.remedy.as_str())).collect();
         let is_missing = |word: &&&str| !told.iter().any(|line| line.contains(**word));
         let missing: Vec<&&str> = words.iter().filter(is_missing).collect();
         if missing.is_empty() { Ok(()) } else { Err(format!("no {missing:?} in {told:?}")) }

@@ -10,7 +10,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::clocks,
+    advice::clocks,
     state::{
         Fleet, FleetRollout, FleetRolloutMember, MarketCalendar, Rollout, State, verdicts::verdict,
     },
@@ -113,7 +113,7 @@ pub(crate) fn partner_busy_reason(
     partner: &ClusterId,
 ) -> Reason {
     if let Some((failed_cluster, failure)) = state.partner_left_down(cluster, partner) {
-        return crate::apply::failures::left_down_reason(state, &failed_cluster, &failure);
+        return crate::advice::failures::left_down_reason(state, &failed_cluster, &failure);
     }
 
     let broken =

@@ -18,7 +18,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::{data_loss, rollback},
+    advice::{data_loss, rollback},
     state::{HostLock, HostRun, Rollout, StagingProgress, State, gate::Gate, verdicts::verdict},
 };
 

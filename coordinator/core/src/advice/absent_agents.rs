@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use grayfin_types::{ClusterId, HostId, host::NodeSpec};
 
 use crate::{
-    apply::operator_actions::{declare_dead_command, start_agent_remedy},
+    advice::operator_actions::{declare_dead_command, start_agent_remedy},
     state::{Registration, State},
     view::{View, cluster::Topology},
 };

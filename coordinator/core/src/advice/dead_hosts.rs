@@ -12,7 +12,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    apply::operator_actions::declare_dead_command,
+    advice::operator_actions::declare_dead_command,
     state::{NodesByCluster, Registration, Rollout, State, commands::Response},
     view::{View, cluster::Topology},
 };
