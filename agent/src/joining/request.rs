@@ -518,9 +518,9 @@ pub(crate) fn ensure_nothing_open(settings: &AgentConfig) -> Result<(), CliError
         let message = format!(
             "a temporary setting of the DolphinDB controller of {cluster} is not restored \
                  yet: wait, and try again when `grayfin explain` shows no {} any more",
-            Code::DebtOpen
+            Code::SettingsPending
         );
-        return refuse(Code::DebtOpen, message);
+        return refuse(Code::SettingsPending, message);
     }
     Ok(())
 }
@@ -667,7 +667,7 @@ mod tests {
         ledger.append(EntryBody::Temporary { cluster, asked, changed }).unwrap();
         drop(ledger);
         let refusal = ensure_nothing_open(&settings).unwrap_err();
-        assert_eq!(refusal.code, Some(Code::DebtOpen));
+        assert_eq!(refusal.code, Some(Code::SettingsPending));
         let words = with_recovery_hint(&settings, refusal).message;
         assert!(words.contains("`resumeRecovery()`") && words.contains("/state`"), "{words}");
         // An executable that is held back, or a masked unit, would stand in the way again.

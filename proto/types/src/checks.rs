@@ -54,7 +54,7 @@ checks! {
         /// No host agent has an open lock other than this rollout's.
         LocksClosed = "holds-closed",
         /// Every DolphinDB controller has its own settings again.
-        DebtsPaid = "debts-paid",
+        SettingsRestored = "debts-paid",
         /// The facts of every host and of the cluster are present and fresh.
         FactsFresh = "facts-fresh",
         /// Every live node is claimed by exactly one host agent.

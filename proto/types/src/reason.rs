@@ -191,7 +191,7 @@ codes! {
     Soaking = "GF0414", Automatic, "the cluster is healthy, but not for long enough yet";
     ClusterBusy = "GF0415", You, "another rollout of this cluster is not finished";
     WindowClosed = "GF0416", Automatic, "no maintenance window is open";
-    DebtOpen = "GF0417", Automatic, "a DolphinDB controller does not have its temporary settings, or is not restored yet";
+    SettingsPending = "GF0417", Automatic, "a DolphinDB controller does not have its temporary settings, or is not restored yet";
     GroupBehind = "GF0418", Automatic, "a member of a Raft group of data nodes has not caught up";
     OtherTool = "GF0419", Automatic, "another tool is about to take a host down, or changes its software";
     TurnInDoubt = "GF0420", You, "nothing proves that the command of a turn has ended";
@@ -276,7 +276,7 @@ codes! {
     RestoreUnfinished = "GF0804", You, "a restore in place was interrupted";
     PartnerBusy = "GF0811", Automatic, "a cluster that is never upgraded at the same time is being upgraded";
     FleetRolloutHeld = "GF0812", You, "the fleet rollout is paused, or has a problem";
-    TurnToCome = "GF0813", Automatic, "the cluster's turn in the fleet rollout has not come";
+    QueuedInFleet = "GF0813", Automatic, "the cluster's turn in the fleet rollout has not come";
     ApprovalMissing = "GF0814", You, "a wave waits for a person's approval";
     CanaryLoss = "GF0901", You, "an acknowledged row of the canary is missing";
     CanaryDown = "GF0902", Automatic, "the canary cannot write";

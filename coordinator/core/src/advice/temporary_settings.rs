@@ -102,7 +102,7 @@ pub(crate) fn outstanding_settings(
                     .then("if this stays, pause and resume the rollout"),
             )
         };
-        reasons.push(Reason::new(Code::DebtOpen, cluster.to_string(), evidence, remedy));
+        reasons.push(Reason::new(Code::SettingsPending, cluster.to_string(), evidence, remedy));
     }
 
     let is_all_restored = requested.lock.is_none() && requested.changes.is_empty();
@@ -159,7 +159,7 @@ fn reapplied_reason(
         "the DolphinDB controller of `{host}` may have temporary settings again: {}",
         describe_changes(&report.changed)
     );
-    Some(Reason::new(Code::DebtOpen, &subject, evidence, read_only.remedy))
+    Some(Reason::new(Code::SettingsPending, &subject, evidence, read_only.remedy))
 }
 
 /// Returns a reason if a host has yet to confirm that its controller has the requested settings.
@@ -212,7 +212,7 @@ fn unconfirmed_reason(
         undo_scripts.join("; "),
         operator_actions::declare_dead_command(state, host)
     );
-    Some(Reason::new(Code::DebtOpen, &subject, evidence, remedy))
+    Some(Reason::new(Code::SettingsPending, &subject, evidence, remedy))
 }
 
 /// A host's nodes by its facts or, if they name none, by the plan that asked for the settings.

@@ -246,7 +246,7 @@ impl Applier<'_> {
             registration.clusters.iter().any(|it| !self.state.settings_to_restore(it).is_empty());
         if has_unrestored_settings {
             let why = "a setting of its cluster is not restored yet: wait a minute and try again";
-            return Some(Response::refused(Code::DebtOpen, why));
+            return Some(Response::refused(Code::SettingsPending, why));
         }
         None
     }

@@ -223,7 +223,7 @@ impl<'a> FleetRolloutView<'a> {
         let name = cluster.as_str();
         let queued_reason = |text: &str| {
             Reason::new(
-                Code::TurnToCome,
+                Code::QueuedInFleet,
                 "",
                 text,
                 Remedy::automatic("its turn comes automatically"),

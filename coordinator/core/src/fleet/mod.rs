@@ -237,7 +237,7 @@ fn await_repair(
 
     let evidence = format!("a host of {other} is left down, and is repaired first");
     let reason = Reason::new(
-        Code::TurnToCome,
+        Code::QueuedInFleet,
         why.subject,
         evidence,
         Remedy::automatic("its turn comes automatically"),

@@ -596,7 +596,7 @@ gates! {
         => row("S2", &[Start, Grant], host_agents::agents_connected),
     LocksClosed: "no other host is locked"
         => row("S3", &[Start, Grant, FirstPermit], cluster::open_locks::locks_closed),
-    DebtsPaid: "every temporary setting is restored"
+    SettingsRestored: "every temporary setting is restored"
         => row("S10", &[After, End], start_options::settings_restored),
     FactsFresh: "what is known of hosts and cluster is new enough"
         => row("S9", &[Start, Grant, After, End], host_agents::facts_fresh),

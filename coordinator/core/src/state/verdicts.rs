@@ -429,10 +429,10 @@ pub const fn verdict(code: Code) -> Verdict {
         }
         Code::Soaking => wait(CanWait, Soak).routine(),
         Code::WindowClosed => wait(CanWait, Schedule).postpones().transient(),
-        Code::DebtOpen | Code::TurnNotRenewed => wait(CanWait, Other).clears_in_seconds(),
+        Code::SettingsPending | Code::TurnNotRenewed => wait(CanWait, Other).clears_in_seconds(),
         Code::OtherTool => wait(CanWait, Other).postpones(),
         Code::NodeProbed => wait(CanWait, Other).transient().routine(),
-        Code::SiteCheckWaits | Code::PromiseMissing | Code::TurnToCome => wait(CanWait, Other),
+        Code::SiteCheckWaits | Code::PromiseMissing | Code::QueuedInFleet => wait(CanWait, Other),
         Code::ClientsAffected | Code::WorkloadFails => wait(CanWait, Person).alarm(),
         Code::JobDue => wait(CanWait, Job).postpones().transient(),
         Code::AwaitsAdmission => wait(CanWait, Other).routine(),

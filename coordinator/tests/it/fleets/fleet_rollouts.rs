@@ -371,7 +371,7 @@ fn a_freeze_keeps_hosts_from_their_turn_and_says_so() {
     world.pass(MINUTE);
     assert_eq!(world.begun.len(), 1, "the host under way was finished, and no other one began");
     let b = &world.status().waves[1].clusters[0];
-    assert_eq!(b.code, Some(Code::TurnToCome));
+    assert_eq!(b.code, Some(Code::QueuedInFleet));
     world.until("the end", |it| it.status().state == FleetRolloutState::Succeeded);
     assert!(world.begun[1].0 >= until_ms);
 }

@@ -40,7 +40,7 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::Partners,
         Gate::AgentsConnected,
         Gate::LocksClosed,
-        Gate::DebtsPaid,
+        Gate::SettingsRestored,
         Gate::HostChecks,
         Gate::OtherTools,
         Gate::StartBlockers,

@@ -49,7 +49,7 @@ fn all(world: &mut World, cannot_reach: bool) {
 /// What a rollout waits for because of them, in the words of `explain`.
 fn open(world: &World) -> Vec<Reason> {
     let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
-    explained.waiting.into_iter().filter(|why| why.code == Code::DebtOpen).collect()
+    explained.waiting.into_iter().filter(|why| why.code == Code::SettingsPending).collect()
 }
 
 #[test]
