@@ -10,7 +10,7 @@ use grayfin_proto::{
     certificates::{self, Identity},
     documents,
     server::{CallSlot, ConcurrencyLimits},
-    v1::{ControlAnswer, Document},
+    v1::{ControlResponse, Document},
     wire::{self, VERSION},
 };
 use grayfin_types::{Code, Generation, HostId, RolloutId};
@@ -57,12 +57,12 @@ fn source_suffix(error: &dyn std::error::Error) -> String {
     error.source().map(|source| format!(": {source}")).unwrap_or_default()
 }
 
-pub(crate) fn control_answer(response: CmdResponse) -> ControlAnswer {
+pub(crate) fn control_answer(response: CmdResponse) -> ControlResponse {
     let refused =
-        |code: Code, why: String| ControlAnswer { accepted: false, code: code.to_string(), why };
+        |code: Code, why: String| ControlResponse { accepted: false, code: code.to_string(), why };
     match response {
         CmdResponse::Done => {
-            ControlAnswer { accepted: true, code: String::new(), why: String::new() }
+            ControlResponse { accepted: true, code: String::new(), why: String::new() }
         }
         CmdResponse::Ignored { why } => refused(Code::WrongState, why),
         CmdResponse::Refused { code, why } => refused(code, why),

@@ -24,8 +24,8 @@ use grayfin_proto::{
     joining::{self, Fingerprint},
     server::ClientConnection,
     v1::{
-        ControlAnswer, CoordinatorJoins, Document, Empty, Greeting, HostJoins, HostName,
-        JoinAnswer, JoinRequest, KnownCluster, TokenAnswer, TokenName, TokenRequest,
+        ControlResponse, CoordinatorJoins, Document, Empty, Greeting, HostJoins, HostName,
+        JoinRequest, JoinResponse, KnownCluster, TokenName, TokenRequest, TokenResponse,
         join_request::Who,
         joining_server::{Joining, JoiningServer},
     },
@@ -90,12 +90,12 @@ pub(crate) async fn run(
     std::future::pending().await
 }
 
-fn refuse(why: impl Into<String>) -> JoinAnswer {
+fn refuse(why: impl Into<String>) -> JoinResponse {
     refuse_with(Code::JoinRefused, why)
 }
 
-fn refuse_with(code: Code, why: impl Into<String>) -> JoinAnswer {
-    JoinAnswer { code: code.to_string(), why: why.into(), ..JoinAnswer::default() }
+fn refuse_with(code: Code, why: impl Into<String>) -> JoinResponse {
+    JoinResponse { code: code.to_string(), why: why.into(), ..JoinResponse::default() }
 }
 
 async fn read_ca_file(file: &Path) -> Result<String, JoinFailure> {
@@ -109,12 +109,12 @@ async fn read_ca_file(file: &Path) -> Result<String, JoinFailure> {
 
 /// A failed join: a refusal, or a gRPC error.
 enum JoinFailure {
-    Answer(Box<JoinAnswer>),
+    Answer(Box<JoinResponse>),
     Call(Status),
 }
 
-impl From<JoinAnswer> for JoinFailure {
-    fn from(answer: JoinAnswer) -> Self {
+impl From<JoinResponse> for JoinFailure {
+    fn from(answer: JoinResponse) -> Self {
         Self::Answer(Box::new(answer))
     }
 }
@@ -142,7 +142,7 @@ fn dry_run_join(
 }
 
 impl JoiningService {
-    async fn handle_join(&self, request: JoinRequest) -> Result<JoinAnswer, JoinFailure> {
+    async fn handle_join(&self, request: JoinRequest) -> Result<JoinResponse, JoinFailure> {
         if request.wire != WIRE {
             return Err(refuse(format!(
                 "it is of another release than these coordinators: install Grayfin {VERSION} on it"
@@ -152,7 +152,7 @@ impl JoiningService {
         match confirm_leadership(&self.ctx).await {
             Ok(()) => {}
             Err(StoreRefusal::NotLeader { leader: Some((_, leader)) }) => {
-                return Ok(JoinAnswer { leader, ..JoinAnswer::default() });
+                return Ok(JoinResponse { leader, ..JoinResponse::default() });
             }
             Err(other) => return Err(JoinFailure::Call(auth::refusal_status(&other))),
         }
@@ -191,7 +191,7 @@ impl JoiningService {
         record: &JoinToken,
         token: &str,
         host: &HostJoins,
-    ) -> Result<JoinAnswer, JoinFailure> {
+    ) -> Result<JoinResponse, JoinFailure> {
         let TokenScope::Host(allowed_host) = &record.admits else {
             return Err(refuse("the join token is for a coordinator, not for a host").into());
         };
@@ -222,13 +222,13 @@ impl JoiningService {
         }
         let warnings = HostId::new(host_name)
             .map(|name| advice::cluster_names::rename_warnings(state, &name, &clusters, wall_ms()));
-        Ok(JoinAnswer {
+        Ok(JoinResponse {
             accepted: true,
             warnings: warnings.unwrap_or_default(),
             host: host_name.to_owned(),
             clusters: self.known_clusters(state),
             coordinators: self.coordinator_addresses(),
-            ..JoinAnswer::default()
+            ..JoinResponse::default()
         })
     }
 
@@ -257,7 +257,7 @@ impl JoiningService {
         refusal.map_or(Ok(()), |why| Err(refuse(why).into()))
     }
 
-    fn dry_run_coordinator(&self, record: &JoinToken) -> Result<JoinAnswer, JoinFailure> {
+    fn dry_run_coordinator(&self, record: &JoinToken) -> Result<JoinResponse, JoinFailure> {
         let is_valid = record.admits == TokenScope::Coordinator && record.is_redeemable(wall_ms());
         if !is_valid {
             return Err(refuse(
@@ -267,7 +267,7 @@ impl JoiningService {
             .into());
         }
         let coordinators = self.coordinator_addresses();
-        Ok(JoinAnswer { accepted: true, coordinators, ..JoinAnswer::default() })
+        Ok(JoinResponse { accepted: true, coordinators, ..JoinResponse::default() })
     }
 
     async fn join_host(
@@ -275,7 +275,7 @@ impl JoiningService {
         record: &JoinToken,
         token: &str,
         host: HostJoins,
-    ) -> Result<JoinAnswer, JoinFailure> {
+    ) -> Result<JoinResponse, JoinFailure> {
         let name = HostId::new(host.name).map_err(|e| refuse(e.to_string()))?;
         let clusters = host.clusters.into_iter().map(ClusterId::new).collect::<Result<Vec<_>, _>>();
         let clusters = clusters.map_err(|e| refuse(e.to_string()))?;
@@ -317,14 +317,14 @@ impl JoiningService {
         let certificate = self.issue_certificate(identity, clusters, host.request).await?;
 
         tracing::info!(host = %name, %generation, token, "a host has joined");
-        Ok(JoinAnswer {
+        Ok(JoinResponse {
             accepted: true,
             host: name.to_string(),
             coordinators: self.coordinator_addresses(),
             clusters: self.known_clusters(&state),
             ca: self.read_ca().await?,
             certificate,
-            ..JoinAnswer::default()
+            ..JoinResponse::default()
         })
     }
 
@@ -333,7 +333,7 @@ impl JoiningService {
         record: &JoinToken,
         token: &str,
         joiner: CoordinatorJoins,
-    ) -> Result<JoinAnswer, JoinFailure> {
+    ) -> Result<JoinResponse, JoinFailure> {
         let key = certificates::csr_key_hash(&joiner.request).map_err(|e| refuse(e.to_string()))?;
         let operator = Identity::Operator(joiner.operator.clone());
         let is_valid_name = matches!(operator.to_string().parse(), Ok(Identity::Operator(_)));
@@ -357,7 +357,7 @@ impl JoiningService {
             self.issue_certificate(operator, Vec::new(), joiner.operator_request).await?;
 
         tracing::info!(coordinator = id, address = joiner.address, token, "a coordinator may join");
-        Ok(JoinAnswer {
+        Ok(JoinResponse {
             accepted: true,
             id,
             coordinators: self.coordinator_addresses(),
@@ -366,7 +366,7 @@ impl JoiningService {
             operator_certificate,
             issuer_certificate: self.read_issuer_file("ca.pem").await?,
             issuer_key: self.read_issuer_file("ca.key").await?,
-            ..JoinAnswer::default()
+            ..JoinResponse::default()
         })
     }
 
@@ -514,7 +514,7 @@ fn ensure_host_token_usable(record: &JoinToken) -> Result<(), JoinFailure> {
 
 #[tonic::async_trait]
 impl Joining for JoiningService {
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinAnswer>, Status> {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let peer = request.remote_addr();
         match self.handle_join(request.into_inner()).await {
             Ok(answer) => Ok(Response::new(answer)),
@@ -548,7 +548,7 @@ impl AdmissionService {
         result.map_err(|e| auth::refusal_status(&e))
     }
 
-    async fn issue_token(&self, request: Request<TokenRequest>) -> Result<TokenAnswer, Status> {
+    async fn issue_token(&self, request: Request<TokenRequest>) -> Result<TokenResponse, Status> {
         let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
         let host = match message.host.as_str() {
@@ -557,13 +557,13 @@ impl AdmissionService {
         };
         check_token_validity(Duration::from_millis(message.valid_ms))?;
         if self.ctx.config.issuer_dir.is_none() {
-            return Ok(TokenAnswer {
+            return Ok(TokenResponse {
                 code: Code::JoinRefused.to_string(),
                 why: "this coordinator issues no certificates: name the directory with `ca.pem` \
                       and `ca.key` as `issuer_dir` in coordinator.toml, or issue certificates by \
                       hand (`grayfin pki issue`)"
                     .to_owned(),
-                ..TokenAnswer::default()
+                ..TokenResponse::default()
             });
         }
 
@@ -596,8 +596,8 @@ impl AdmissionService {
             "a join token was made"
         );
         let token = if response.accepted { join_token.encode() } else { String::new() };
-        let ControlAnswer { accepted, code, why } = response;
-        Ok(TokenAnswer { accepted, code, why, id: join_token.id, token, until_ms, coordinators })
+        let ControlResponse { accepted, code, why } = response;
+        Ok(TokenResponse { accepted, code, why, id: join_token.id, token, until_ms, coordinators })
     }
 
     /// The coordinator addresses for a joiner; this one first, as it is known to be reachable.
@@ -624,7 +624,7 @@ impl AdmissionService {
         host: HostId,
         reason: String,
         operator: auth::Operator,
-    ) -> Result<ControlAnswer, Status> {
+    ) -> Result<ControlResponse, Status> {
         crate::planning::probe_clusters_of(&self.ctx, &host).await;
         let state = self.ctx.store.state();
         let review = |view: &_| advice::dead_hosts::review_removal(&state, view, &host);
@@ -647,7 +647,7 @@ impl AdmissionService {
     async fn remove_disconnected_host(
         &self,
         request: Request<HostName>,
-    ) -> Result<ControlAnswer, Status> {
+    ) -> Result<ControlResponse, Status> {
         let operator = auth::require_operator(&request)?;
         let HostName { name, reason } = request.into_inner();
         let host = HostId::new(name).map_err(|e| bad_request(&e.to_string()))?;
@@ -736,7 +736,7 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
     async fn create_token(
         &self,
         request: Request<TokenRequest>,
-    ) -> Result<Response<TokenAnswer>, Status> {
+    ) -> Result<Response<TokenResponse>, Status> {
         with_deadline(CONTROL_MAX, self.issue_token(request)).await
     }
 
@@ -747,7 +747,7 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
     async fn revoke_token(
         &self,
         request: Request<TokenName>,
-    ) -> Result<Response<ControlAnswer>, Status> {
+    ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
         let id = request.into_inner().id;
         let token = id.chars().take(32).collect::<String>();
@@ -761,11 +761,11 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
     async fn remove_host(
         &self,
         request: Request<HostName>,
-    ) -> Result<Response<ControlAnswer>, Status> {
+    ) -> Result<Response<ControlResponse>, Status> {
         with_deadline(CONTROL_MAX, self.remove_disconnected_host(request)).await
     }
 
-    async fn leave(&self, request: Request<Empty>) -> Result<Response<ControlAnswer>, Status> {
+    async fn leave(&self, request: Request<Empty>) -> Result<Response<ControlResponse>, Status> {
         let (host, _) = auth::require_current_agent(&request, &self.ctx.store.state())?;
         let certificate = certificates::peer_serial(&request);
         let operator = auth::Operator { name: format!("host {host}"), certificate };

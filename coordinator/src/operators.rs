@@ -20,8 +20,8 @@ use grayfin_proto::{
     documents,
     server::{CallSlot, ConcurrencyLimits},
     v1::{
-        self, ControlAnswer, ControlRequest, CoordinatorsAnswer, CoordinatorsRequest, Document,
-        Empty, RevokedCertificates, RolloutName, StartAnswer, StartRequest, WatchRequest,
+        self, ControlRequest, ControlResponse, CoordinatorsRequest, CoordinatorsResponse, Document,
+        Empty, RevokedCertificates, RolloutName, StartRequest, StartResponse, WatchRequest,
         operator_server::Operator,
     },
 };
@@ -83,7 +83,7 @@ impl OperatorService {
             .map(documents::to_document_with_facts)
     }
 
-    async fn start(&self, request: Request<StartRequest>) -> Result<StartAnswer, Status> {
+    async fn start(&self, request: Request<StartRequest>) -> Result<StartResponse, Status> {
         let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
         let plan_request: PlanRequest = parse_document("PlanRequest", message.request.as_ref())?;
@@ -150,7 +150,7 @@ impl OperatorService {
         Ok(PossiblyStale { document: documents::to_document_with_facts(list), stale })
     }
 
-    async fn control(&self, request: Request<ControlRequest>) -> Result<ControlAnswer, Status> {
+    async fn control(&self, request: Request<ControlRequest>) -> Result<ControlResponse, Status> {
         let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
         check_request_id(&message.request_id)?;
@@ -532,7 +532,10 @@ impl Operator for OperatorService {
         with_deadline(PLAN_MAX, self.plan(request)).await
     }
 
-    async fn start(&self, request: Request<StartRequest>) -> Result<Response<StartAnswer>, Status> {
+    async fn start(
+        &self,
+        request: Request<StartRequest>,
+    ) -> Result<Response<StartResponse>, Status> {
         with_deadline(PLAN_MAX, self.start(request)).await
     }
 
@@ -573,7 +576,7 @@ impl Operator for OperatorService {
     async fn control(
         &self,
         request: Request<ControlRequest>,
-    ) -> Result<Response<ControlAnswer>, Status> {
+    ) -> Result<Response<ControlResponse>, Status> {
         with_deadline(CONTROL_MAX, self.control(request)).await
     }
 
@@ -601,7 +604,7 @@ impl Operator for OperatorService {
     async fn coordinators(
         &self,
         request: Request<Empty>,
-    ) -> Result<Response<CoordinatorsAnswer>, Status> {
+    ) -> Result<Response<CoordinatorsResponse>, Status> {
         auth::require_viewer(&request)?;
         with_deadline(auth::READ_MAX, async { Ok(coordinators::describe_group(&self.ctx).await) })
             .await
@@ -610,7 +613,7 @@ impl Operator for OperatorService {
     async fn change_coordinators(
         &self,
         request: Request<CoordinatorsRequest>,
-    ) -> Result<Response<ControlAnswer>, Status> {
+    ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
         let work = coordinators::change_group(&self.ctx, request.into_inner(), operator);
         with_deadline(coordinators::CHANGE_MAX, work).await

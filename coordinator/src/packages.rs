@@ -23,8 +23,8 @@ use grayfin_proto::{
     documents,
     server::CallSlot,
     v1::{
-        ControlAnswer, Document, Empty, PackageFile, PackageGet, PackageHeld, PackagePiece,
-        PackagePut, PackageReceived, PackageWanted, PackageWish, PackagesHeld, PackagesWanted,
+        ControlResponse, Document, Empty, PackageFile, PackageGet, PackageHeld, PackagePiece,
+        PackagePut, PackageReceived, PackageRequest, PackageWanted, PackagesHeld, PackagesWanted,
         packages_client::PackagesClient, packages_server::Packages,
     },
 };
@@ -103,7 +103,7 @@ impl PackageService {
         &self,
         certificate: &str,
         request: PackageRequest,
-    ) -> Result<ControlAnswer, Status> {
+    ) -> Result<ControlResponse, Status> {
         tracing::info!(file = request.file, by = request.by, what = ?request.what, "operator's request");
         let result = self.ctx.store.propose_signed(certificate, Cmd::Package(request)).await;
         result.map(control_answer).map_err(|e| auth::refusal_status(&e))
@@ -249,9 +249,12 @@ impl Packages for PackageService {
         Ok(Response::new(PackageReceived { bytes, added }))
     }
 
-    async fn add(&self, request: Request<PackageWish>) -> Result<Response<ControlAnswer>, Status> {
+    async fn add(
+        &self,
+        request: Request<PackageRequest>,
+    ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
-        let PackageWish { request_id, package, reason } = request.into_inner();
+        let PackageRequest { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;
@@ -285,10 +288,10 @@ impl Packages for PackageService {
 
     async fn remove(
         &self,
-        request: Request<PackageWish>,
-    ) -> Result<Response<ControlAnswer>, Status> {
+        request: Request<PackageRequest>,
+    ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
-        let PackageWish { request_id, package, reason } = request.into_inner();
+        let PackageRequest { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;

@@ -7,7 +7,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_proto::{
     documents,
-    v1::{StartAnswer, StartRequest},
+    v1::{StartRequest, StartResponse},
 };
 use grayfin_types::{
     CheckName, ClusterId, Code, DdbVersion, RolloutKind,
@@ -242,7 +242,7 @@ pub(crate) async fn start(
     message: &StartRequest,
     request: PlanRequest,
     operator: auth::Operator,
-) -> Result<StartAnswer, Status> {
+) -> Result<StartResponse, Status> {
     check_request_id(&message.request_id)?;
     require_leader(ctx).await?;
 
@@ -307,13 +307,13 @@ pub(crate) async fn start(
     }
 }
 
-fn replay_start(state: &State, request_id: &str) -> Option<StartAnswer> {
+fn replay_start(state: &State, request_id: &str) -> Option<StartResponse> {
     let Response::Started { rollout } = state.cached_response(request_id)? else { return None };
     let plan = state.rollouts.get(rollout).map(|r| r.plan.clone());
     Some(start_answer(rollout.to_string(), unchecked_response(plan)))
 }
 
-fn refuse_reused_id(request_id: &str) -> StartAnswer {
+fn refuse_reused_id(request_id: &str) -> StartResponse {
     let remedy = "`grayfin rollout list` shows what was started";
     refuse_start(
         unchecked_response(None),
@@ -327,11 +327,11 @@ const fn unchecked_response(plan: Option<Plan>) -> PlanResponse {
 }
 
 /// `rollout` is empty where none was started.
-fn start_answer(rollout: String, response: PlanResponse) -> StartAnswer {
-    StartAnswer { rollout, answer: Some(documents::to_document_with_facts(response)) }
+fn start_answer(rollout: String, response: PlanResponse) -> StartResponse {
+    StartResponse { rollout, answer: Some(documents::to_document_with_facts(response)) }
 }
 
-fn refuse_start(mut response: PlanResponse, reason: Reason) -> StartAnswer {
+fn refuse_start(mut response: PlanResponse, reason: Reason) -> StartResponse {
     response.ready = false;
     response.findings.push(CheckReport {
         gate: "start".into(),

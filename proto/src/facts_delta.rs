@@ -7,7 +7,7 @@ use grayfin_types::{ClusterId, host::HostFacts};
 
 use crate::{
     documents,
-    v1::{LookedAgain, from_host::Message},
+    v1::{HostFactsDelta, from_host::Message},
 };
 
 /// The facts last sent in one session, as the base of the next delta.
@@ -29,7 +29,7 @@ impl SentFacts {
         }
 
         if let Some(previous) = previous {
-            let delta = LookedAgain {
+            let delta = HostFactsDelta {
                 cluster: facts.cluster.to_string(),
                 same_as: previous.probe_seq,
                 look: facts.probe_seq,
@@ -40,7 +40,7 @@ impl SentFacts {
             // The delta is enough if it turns the previous facts into exactly the new ones.
             delta.apply_to(previous);
             if *previous == facts {
-                return Message::LookedAgain(delta);
+                return Message::HostFactsDelta(delta);
             }
         }
 
@@ -50,7 +50,7 @@ impl SentFacts {
     }
 }
 
-impl LookedAgain {
+impl HostFactsDelta {
     /// Applies this delta to the previous facts.
     pub fn apply_to(&self, facts: &mut HostFacts) {
         (facts.probe_seq, facts.requested_at_ms) = (self.look, self.asked_ms);

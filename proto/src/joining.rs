@@ -31,7 +31,7 @@ use crate::{
     certificate_files::{self, Reloadable},
     client::{ConnectError, ConnectErrorContext, base_endpoint, dial},
     sha256::Sha256,
-    v1::{JoinAnswer, JoinRequest, joining_client::JoiningClient},
+    v1::{JoinRequest, JoinResponse, joining_client::JoiningClient},
 };
 
 /// The ALPN protocol of a joining client; a coordinator that accepts no joins does not support it.
@@ -103,7 +103,7 @@ pub async fn request_join(
     token: &JoinToken,
     first: Option<&str>,
     request: &JoinRequest,
-) -> Result<JoinAnswer, UnreachableCoordinators> {
+) -> Result<JoinResponse, UnreachableCoordinators> {
     let mut queue: Vec<String> = first.map(str::to_owned).into_iter().collect();
     queue.extend(token.addresses.iter().filter(|it| Some(it.as_str()) != first).cloned());
 
@@ -130,7 +130,7 @@ async fn request_join_at(
     token: &JoinToken,
     address: &str,
     request: &JoinRequest,
-) -> Result<JoinAnswer, JoinError> {
+) -> Result<JoinResponse, JoinError> {
     let join_error = |why: &dyn fmt::Display| JoinError::Failed {
         address: address.to_owned(),
         why: why.to_string(),

@@ -119,7 +119,7 @@ pub struct CoordinatorClient {
     trust: watch::Sender<LedgerTrust>,
     readmission_request: watch::Sender<Option<ReadmissionRequest>>,
     /// Permit requests that await their response.
-    permit_requests: Mutex<BTreeMap<u64, oneshot::Sender<v1::GoAnswer>>>,
+    permit_requests: Mutex<BTreeMap<u64, oneshot::Sender<v1::PermitResponse>>>,
     /// The counter for permit request and session ids. It starts at a random value, so that a
     /// restart does not repeat ids.
     id_counter: AtomicU64,
@@ -245,7 +245,7 @@ impl CoordinatorClient {
         self.id_counter.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn register_permit_request(&self) -> (u64, oneshot::Receiver<v1::GoAnswer>) {
+    fn register_permit_request(&self) -> (u64, oneshot::Receiver<v1::PermitResponse>) {
         let (sender, receiver) = oneshot::channel();
         let request = self.next_id();
         self.permit_requests.lock().insert(request, sender);
@@ -256,7 +256,7 @@ impl CoordinatorClient {
         self.permit_requests.lock().remove(&request);
     }
 
-    fn resolve_permit_request(&self, response: v1::GoAnswer) {
+    fn resolve_permit_request(&self, response: v1::PermitResponse) {
         let sender = self.permit_requests.lock().remove(&response.request);
         if let Some(sender) = sender {
             // The requester may have given up meanwhile.

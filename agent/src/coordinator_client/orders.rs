@@ -42,7 +42,7 @@ pub(super) fn handle_promise(
     ledger: &Ledger,
     stale_ledger: bool,
     request: v1::PromiseRequest,
-) -> Result<v1::PromiseAnswer, ledger::Error> {
+) -> Result<v1::PromiseResponse, ledger::Error> {
     let decision =
         if stale_ledger { Err(stale_ledger_refusal()) } else { decide_promise(ledger, &request)? };
     if let Err(refusal) = &decision {
@@ -51,7 +51,7 @@ pub(super) fn handle_promise(
 
     let (code, why) = code_and_why(decision.as_ref().err());
     let mark = ledger.mark(None);
-    Ok(v1::PromiseAnswer {
+    Ok(v1::PromiseResponse {
         cluster: request.cluster,
         token: request.token,
         promised: decision.is_ok(),
@@ -94,7 +94,7 @@ pub(super) fn handle_order(
     stale_ledger: bool,
     boot_id: &str,
     wire: &v1::Order,
-) -> Result<v1::OrderAnswer, ledger::Error> {
+) -> Result<v1::OrderResponse, ledger::Error> {
     let host = ledger.state(|state| state.host.clone()).map(display);
     let rollout = wire.rollout.escape_debug();
     let cluster = wire.cluster.escape_debug();
@@ -114,7 +114,7 @@ pub(super) fn handle_order(
     }
 
     let mark = ledger.mark(None);
-    Ok(v1::OrderAnswer {
+    Ok(v1::OrderResponse {
         cluster: wire.cluster.clone(),
         number: wire.number,
         token: wire.token,
@@ -318,7 +318,7 @@ impl CoordinatorClient {
             let Some(session) = session else { continue };
 
             let (request, mut receiver) = self.register_permit_request();
-            let permit_request = v1::GoRequest {
+            let permit_request = v1::PermitRequest {
                 cluster: input.installation.cluster.to_string(),
                 token: input.token.0,
                 request,
@@ -352,7 +352,7 @@ impl CoordinatorClient {
         &self,
         input: &StepInput,
         request: u64,
-        response: v1::GoAnswer,
+        response: v1::PermitResponse,
     ) -> Option<Result<(), PermitDenied>> {
         let matches_request = response.request == request
             && response.token == input.token.0
@@ -424,8 +424,8 @@ impl CoordinatorClient {
 async fn send_permit_request(
     session: &ActiveSession,
     message: v1::from_host::Message,
-    receiver: &mut oneshot::Receiver<v1::GoAnswer>,
-) -> Option<v1::GoAnswer> {
+    receiver: &mut oneshot::Receiver<v1::PermitResponse>,
+) -> Option<v1::PermitResponse> {
     session.sender.send(v1::FromHost { message: Some(message) }).await.ok()?;
     receiver.await.ok()
 }

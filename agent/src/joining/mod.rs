@@ -28,7 +28,7 @@ use grayfin_proto::{
     command_line,
     joining::JoinToken,
     service::Service,
-    v1::{Greeting, JoinAnswer, KnownCluster},
+    v1::{Greeting, JoinResponse, KnownCluster},
 };
 use grayfin_types::{ClusterId, Code, HostId, host::Problem};
 use tokio::runtime::Runtime;
@@ -221,7 +221,7 @@ fn register(
     plan: &JoinPlan,
     client: &JoinClient<'_>,
     prompter: &mut impl Prompter,
-) -> Result<JoinAnswer, CliError> {
+) -> Result<JoinResponse, CliError> {
     request::ensure_not_running(&plan.settings)?;
     request::ensure_nothing_open(&plan.settings)
         .map_err(|refusal| request::with_recovery_hint(&plan.settings, refusal))?;
@@ -252,7 +252,7 @@ fn register(
 fn store_registration(
     settings: &AgentConfig,
     mut transaction: FileTransaction,
-    (response, key): (&JoinAnswer, &str),
+    (response, key): (&JoinResponse, &str),
     config: Option<&str>,
     prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {

@@ -19,7 +19,7 @@ use grayfin_proto::{
     joining::JoinError,
     joining::{self, JoinToken},
     v1::{
-        ControlAnswer, Empty, Greeting, HostJoins, JoinAnswer, JoinRequest,
+        ControlResponse, Empty, Greeting, HostJoins, JoinRequest, JoinResponse,
         admission_client::AdmissionClient, join_request::Who,
     },
 };
@@ -65,7 +65,7 @@ pub(crate) struct JoinClient<'a> {
 impl JoinClient<'_> {
     /// Checks the token with a dry run, and returns what the coordinators know. The token is not
     /// consumed.
-    fn check_token(&self, host: Option<&HostId>) -> Result<JoinAnswer, CliError> {
+    fn check_token(&self, host: Option<&HostId>) -> Result<JoinResponse, CliError> {
         let name = host.map(ToString::to_string).unwrap_or_default();
         self.send(true, HostJoins { name, ..HostJoins::default() })
     }
@@ -76,7 +76,7 @@ impl JoinClient<'_> {
         &self,
         host: Option<&HostId>,
         prompter: &mut impl Prompter,
-    ) -> Result<JoinAnswer, CliError> {
+    ) -> Result<JoinResponse, CliError> {
         let deadline = Instant::now() + CLUSTER_REPORT_TIMEOUT;
         let mut has_announced = false;
         loop {
@@ -136,7 +136,7 @@ impl JoinClient<'_> {
         addresses: BTreeSet<String>,
         replace: bool,
         csr: &certificates::KeyAndCsr,
-    ) -> Result<JoinAnswer, CliError> {
+    ) -> Result<JoinResponse, CliError> {
         let clusters = settings.installations.iter().map(|it| it.cluster.to_string());
         self.send(
             false,
@@ -151,7 +151,7 @@ impl JoinClient<'_> {
         )
     }
 
-    fn send(&self, is_dry_run: bool, host: HostJoins) -> Result<JoinAnswer, CliError> {
+    fn send(&self, is_dry_run: bool, host: HostJoins) -> Result<JoinResponse, CliError> {
         let request = JoinRequest {
             wire: WIRE,
             token: self.token.id.clone(),
@@ -462,7 +462,7 @@ impl<'a> AgentClient<'a> {
     }
 
     /// Asks the coordinators to remove this host.
-    pub(super) async fn leave(&self, leader: &str) -> Result<ControlAnswer, GreetingError> {
+    pub(super) async fn leave(&self, leader: &str) -> Result<ControlResponse, GreetingError> {
         let mut client = self.client(leader)?;
         match timeout(CHANGE_MAX, client.leave(Empty {})).await {
             Ok(response) => response

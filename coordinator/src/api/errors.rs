@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, convert::Infallible};
 
-use grayfin_proto::v1::ControlAnswer;
+use grayfin_proto::v1::ControlResponse;
 use grayfin_types::{
     Code,
     plan::PlanResponse,
@@ -60,7 +60,7 @@ fn refusal_kind(code: Code) -> tonic::Code {
     }
 }
 
-pub(super) fn ensure_accepted(answer: &ControlAnswer) -> Result<(), Status> {
+pub(super) fn ensure_accepted(answer: &ControlResponse) -> Result<(), Status> {
     if answer.accepted {
         return Ok(());
     }

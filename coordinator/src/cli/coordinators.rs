@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use grayfin_proto::{
     certificate_files,
     certificates::{self, Identity},
-    v1::{CoordinatorLine, CoordinatorsAction, CoordinatorsAnswer, CoordinatorsRequest, Empty},
+    v1::{CoordinatorLine, CoordinatorsAction, CoordinatorsRequest, CoordinatorsResponse, Empty},
 };
 use grayfin_types::{Code, Incarnation, text::quoted};
 use jiff::tz::TimeZone;
@@ -180,15 +180,15 @@ const NO_REFERENCE: &str = "no coordinator with the restored state answers: star
 
 /// Returns a coordinator that descends from the restore. How many others agree with each other does
 /// not count.
-fn reference_coordinator(answer: &CoordinatorsAnswer) -> Option<&CoordinatorLine> {
+fn reference_coordinator(answer: &CoordinatorsResponse) -> Option<&CoordinatorLine> {
     answer.coordinators.iter().find(|it| is_restored(Incarnation(it.incarnation)))
 }
 
-fn needs_repair(answer: &CoordinatorsAnswer) -> bool {
+fn needs_repair(answer: &CoordinatorsResponse) -> bool {
     answer.coordinators.iter().any(|it| it.diverged || it.state_differs)
 }
 
-fn has_diverged(answer: &CoordinatorsAnswer) -> bool {
+fn has_diverged(answer: &CoordinatorsResponse) -> bool {
     answer.coordinators.iter().any(|it| it.diverged)
 }
 
@@ -231,8 +231,8 @@ async fn status(client: &Client, output: Output) -> Result<Exit, Error> {
 /// gave none.
 async fn query_group(
     client: &Client,
-) -> Result<(CoordinatorsAnswer, Vec<(String, String)>), Error> {
-    let mut best: Option<CoordinatorsAnswer> = None;
+) -> Result<(CoordinatorsResponse, Vec<(String, String)>), Error> {
+    let mut best: Option<CoordinatorsResponse> = None;
     let mut silent = Vec::new();
     for address in client.candidates() {
         let mut operator = client.operator_at(&address)?;
@@ -260,7 +260,7 @@ async fn query_group(
 }
 
 /// Ranks a coordinator's answer: the greater the key, the more the answer is trusted.
-fn authority(answer: &CoordinatorsAnswer) -> (bool, bool, bool, bool, u64) {
+fn authority(answer: &CoordinatorsResponse) -> (bool, bool, bool, bool, u64) {
     let is_sender_sound =
         answer.coordinators.iter().all(|it| it.id != answer.answering || !it.diverged);
     // A diverged leader of an older build reports that it is healthy, so prefer an answer that
@@ -270,7 +270,7 @@ fn authority(answer: &CoordinatorsAnswer) -> (bool, bool, bool, bool, u64) {
     (is_sender_sound, knows_divergence, answer.confirmed, knows_leader, answer.term)
 }
 
-fn group_json(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde_json::Value {
+fn group_json(answer: &CoordinatorsResponse, silent: &[(String, String)]) -> serde_json::Value {
     let lines: Vec<_> = answer
         .coordinators
         .iter()
@@ -308,7 +308,7 @@ fn group_json(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde
     })
 }
 
-fn role_label(answer: &CoordinatorsAnswer, member: &CoordinatorLine) -> &'static str {
+fn role_label(answer: &CoordinatorsResponse, member: &CoordinatorLine) -> &'static str {
     match (member.id == answer.leader, member.voter) {
         _ if member.diverged => "diverged",
         (true, _) => "leads",
@@ -318,7 +318,7 @@ fn role_label(answer: &CoordinatorsAnswer, member: &CoordinatorLine) -> &'static
 }
 
 /// Lists the coordinators, and below them those that did not respond to this client, and why.
-fn render_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: usize) -> Text {
+fn render_list(answer: &CoordinatorsResponse, silent: &[(String, String)], width: usize) -> Text {
     let mut rows = vec![TableRow::new(Tone::Title, ["ID", "ADDRESS", "ROLE"])];
     for member in &answer.coordinators {
         let cells: [&str; 3] =
@@ -334,7 +334,7 @@ fn render_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: 
 
 /// Lists the coordinators with their reachability, and the group's history.
 fn render_status(
-    answer: &CoordinatorsAnswer,
+    answer: &CoordinatorsResponse,
     silent: &[(String, String)],
     zone: &TimeZone,
     width: usize,
@@ -370,7 +370,7 @@ fn render_status(
 }
 
 /// Says that the voters lack a majority, or how many of them may fail.
-fn render_majority(out: &mut Text, answer: &CoordinatorsAnswer) {
+fn render_majority(out: &mut Text, answer: &CoordinatorsResponse) {
     let voters = answer.coordinators.iter().filter(|it| it.voter).count();
     let needed = voters / 2 + 1;
     let reachable = answer.coordinators.iter().filter(|it| it.voter && it.reached).count();
@@ -385,7 +385,7 @@ fn render_majority(out: &mut Text, answer: &CoordinatorsAnswer) {
     }
 }
 
-fn render_footer(out: &mut Text, answer: &CoordinatorsAnswer) {
+fn render_footer(out: &mut Text, answer: &CoordinatorsResponse) {
     if answer.leader == 0 {
         out.line(Tone::Bad, "nobody leads");
     }

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use grayfin_proto::v1::{
-    Empty, HostName, TokenAnswer, TokenName, TokenRequest, admission_client::AdmissionClient,
+    Empty, HostName, TokenName, TokenRequest, TokenResponse, admission_client::AdmissionClient,
 };
 use grayfin_types::{Code, HostId, rollout::JoinTokenInfo};
 use jiff::tz::TimeZone;
@@ -93,8 +93,8 @@ pub(crate) async fn create_token(
     host: &str,
     coordinator: bool,
     valid_ms: u64,
-) -> Result<TokenAnswer, Error> {
-    let answer: TokenAnswer = client
+) -> Result<TokenResponse, Error> {
+    let answer: TokenResponse = client
         .call(CONTROL_MAX, async |channel| {
             let request = TokenRequest { host: host.to_owned(), coordinator, valid_ms };
             AdmissionClient::new(channel).create_token(request).await
@@ -141,7 +141,7 @@ pub(crate) async fn remove_host(
     Ok(Exit::Done)
 }
 
-fn token_json(token: &TokenAnswer, host: &str) -> Value {
+fn token_json(token: &TokenResponse, host: &str) -> Value {
     json!({
         "id": token.id, "token": token.token, "until_ms": token.until_ms, "host": host,
         "coordinators": token.coordinators,
@@ -149,7 +149,7 @@ fn token_json(token: &TokenAnswer, host: &str) -> Value {
 }
 
 /// The command to run on a server.
-pub(crate) fn join_command(token: &TokenAnswer, coordinator: bool) -> String {
+pub(crate) fn join_command(token: &TokenResponse, coordinator: bool) -> String {
     let address = token.coordinators.first().map(String::as_str).unwrap_or_default();
     if coordinator {
         format!("sudo grayfin setup --join {address}")
@@ -158,7 +158,7 @@ pub(crate) fn join_command(token: &TokenAnswer, coordinator: bool) -> String {
     }
 }
 
-fn describe_tokens(tokens: &[(TokenAnswer, String)], coordinator: bool) -> String {
+fn describe_tokens(tokens: &[(TokenResponse, String)], coordinator: bool) -> String {
     let Some((first, _)) = tokens.first() else { return String::new() };
     let until = format_date_time(first.until_ms, &TimeZone::system());
     let place = if coordinator { "the new coordinator's machine" } else { "the server" };
@@ -196,13 +196,13 @@ fn render_tokens(lines: &[JoinTokenInfo], zone: &TimeZone, width: usize) -> Text
 mod tests {
     use super::*;
 
-    fn made(token: &str) -> TokenAnswer {
-        TokenAnswer {
+    fn made(token: &str) -> TokenResponse {
+        TokenResponse {
             accepted: true,
             token: token.to_owned(),
             coordinators: vec!["db1:7430".to_owned(), "db2:7430".to_owned()],
             until_ms: 1_797_700_000_000,
-            ..TokenAnswer::default()
+            ..TokenResponse::default()
         }
     }
 

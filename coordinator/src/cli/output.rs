@@ -12,7 +12,7 @@ use grayfin_language::translate;
 use grayfin_proto::{
     command_line::{self, Stdout},
     input,
-    v1::ControlAnswer,
+    v1::ControlResponse,
 };
 use grayfin_types::{Code, reason::Reason};
 use serde::Serialize;
@@ -364,7 +364,7 @@ fn distinct_remedies(reasons: &[Reason]) -> Vec<String> {
 
 /// Returns an error if a response refuses the request; `otherwise` says what did not happen.
 pub(crate) fn ensure_accepted(
-    answer: ControlAnswer,
+    answer: ControlResponse,
     otherwise: impl Into<String>,
 ) -> Result<(), Error> {
     if answer.accepted {

@@ -17,7 +17,7 @@ use grayfin_proto::{
     packages::{Archive, InvalidPackage},
     sha256::Sha256,
     v1::{
-        Empty, PackageFile, PackagePut, PackageReceived, PackageWish,
+        Empty, PackageFile, PackagePut, PackageReceived, PackageRequest,
         packages_client::PackagesClient,
     },
 };
@@ -304,7 +304,7 @@ async fn request_change(
 ) -> Result<(), Error> {
     let (verb, limit) = if add { ("added", ADD_TIMEOUT) } else { ("removed", READ_MAX * 2) };
     let message = format!("`{}` was not {verb}", package.file);
-    let request = PackageWish {
+    let request = PackageRequest {
         request_id: new_request_id(),
         package: Some(package),
         reason: reason.to_owned(),

@@ -10,7 +10,7 @@ use clap::Args;
 use grayfin_language::translate;
 use grayfin_proto::{
     documents,
-    v1::{StartAnswer, StartRequest},
+    v1::{StartRequest, StartResponse},
 };
 use grayfin_types::{
     CheckName, ClusterId, RolloutId, RolloutKind,
@@ -313,7 +313,7 @@ pub(crate) async fn send_start(
     request: &PlanRequest,
     request_id: String,
     plan_hash: String,
-) -> Result<StartAnswer, Error> {
+) -> Result<StartResponse, Error> {
     let request =
         StartRequest { request_id, request: Some(documents::to_document(request)), plan_hash };
     client

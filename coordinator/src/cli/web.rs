@@ -6,7 +6,7 @@ use clap::Subcommand;
 use grayfin_language::Language;
 use grayfin_proto::{
     MESSAGE_MAX,
-    v1::{Empty, PageWish, web_client::WebClient},
+    v1::{Empty, PageRequest, web_client::WebClient},
 };
 use grayfin_types::{Code, RolloutId};
 use serde_json::json;
@@ -48,7 +48,7 @@ pub(crate) async fn report(
 ) -> Result<Exit, Error> {
     let id = show::fetch_rollout(client, id).await?.id;
     let language = language.map(Language::code).unwrap_or_default().to_owned();
-    let request = PageWish { path: format!("/report/{id}"), for_operator: false, language };
+    let request = PageRequest { path: format!("/report/{id}"), for_operator: false, language };
     let call = async |channel| {
         let mut pages = WebClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
         pages.draw(request.clone()).await

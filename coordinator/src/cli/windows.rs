@@ -7,7 +7,7 @@ use grayfin_proto::{
     MESSAGE_MAX,
     documents::{self, REQUEST_MAX},
     input::{self, Moment},
-    v1::{Empty, FleetSettings, FreezeWish, fleet_client::FleetClient},
+    v1::{Empty, FleetSettings, FreezeRequest, fleet_client::FleetClient},
 };
 use grayfin_types::{
     ClusterId, Code,
@@ -197,7 +197,7 @@ pub(crate) async fn freeze(
             output.print_view(&overview.freezes, |width| draw_freeze_list(&overview, width))?;
         }
         FreezeCommand::Add { from, until, reason, select } => {
-            let request = FreezeWish {
+            let request = FreezeRequest {
                 request_id: new_request_id(),
                 end: 0,
                 from_ms: from.ms,
@@ -213,11 +213,11 @@ pub(crate) async fn freeze(
             warn_of_unmatched_freeze(&overview, output);
         }
         FreezeCommand::End { id, reason } => {
-            let request = FreezeWish {
+            let request = FreezeRequest {
                 request_id: new_request_id(),
                 end: *id,
                 reason: reason.clone(),
-                ..FreezeWish::default()
+                ..FreezeRequest::default()
             };
             change_freeze(client, request, &format!("the end of freeze {id}")).await?;
             let document = json!({ "freeze": id, "action": "end", "accepted": true });
@@ -242,7 +242,11 @@ fn draw_freeze_list(overview: &FleetOverview, width: usize) -> Text {
     text
 }
 
-async fn change_freeze(client: &Client, request: FreezeWish, subject: &str) -> Result<(), Error> {
+async fn change_freeze(
+    client: &Client,
+    request: FreezeRequest,
+    subject: &str,
+) -> Result<(), Error> {
     let response = client
         .call(CONTROL_MAX, async |channel| {
             fleet_client(channel).change_freeze(request.clone()).await

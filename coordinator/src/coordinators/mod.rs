@@ -12,8 +12,8 @@ use grayfin_proto::{
     certificate_files,
     certificates::{self, Identity},
     v1::{
-        ControlAnswer, CoordinatorLine, CoordinatorsAct, CoordinatorsAction, CoordinatorsAnswer,
-        CoordinatorsRequest, Empty, Introduction, group_client::GroupClient,
+        ControlResponse, CoordinatorLine, CoordinatorsAct, CoordinatorsAction, CoordinatorsRequest,
+        CoordinatorsResponse, Empty, Introduction, group_client::GroupClient,
     },
 };
 use grayfin_types::{Code, Incarnation};
@@ -51,7 +51,7 @@ pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(90);
 const ADDRESS_MAX: usize = 4_096;
 
 /// Describes the group as this coordinator sees it.
-pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnswer {
+pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsResponse {
     let members = ctx.store.members();
     let (confirmation, probes) = tokio::join!(
         ctx.store.ensure_linearizable(),
@@ -70,7 +70,7 @@ pub(crate) async fn describe_group(ctx: &CoordinatorContext) -> CoordinatorsAnsw
     let leader =
         leader.filter(|id| !coordinators.iter().any(|line| line.id == *id && is_defunct(line)));
 
-    CoordinatorsAnswer {
+    CoordinatorsResponse {
         answering: ctx.store.id(),
         leader: leader.unwrap_or(0),
         term: leadership.term.0,
@@ -188,7 +188,7 @@ pub(crate) async fn change_group(
     ctx: &CoordinatorContext,
     request: CoordinatorsRequest,
     operator: auth::Operator,
-) -> Result<ControlAnswer, Status> {
+) -> Result<ControlResponse, Status> {
     check_request_id(&request.request_id)?;
     check_reason(&request.reason)?;
     if request.address.len() > ADDRESS_MAX {
@@ -215,9 +215,10 @@ pub(crate) async fn change_group(
     };
 
     match result {
-        Ok(()) => {
-            Ok(ControlAnswer { why: warning.unwrap_or_default(), ..control_answer(Response::Done) })
-        }
+        Ok(()) => Ok(ControlResponse {
+            why: warning.unwrap_or_default(),
+            ..control_answer(Response::Done)
+        }),
         Err(StoreRefusal::Group(why)) => {
             Ok(control_answer(Response::Refused { code: Code::GroupChange, why }))
         }

@@ -26,8 +26,8 @@ use grayfin_coordinator_core::{
 use grayfin_proto::{
     documents,
     v1::{
-        self, CampaignControl, CampaignName, CampaignStart, CampaignStarted, ControlAnswer,
-        Document, Empty, FleetSettings, FreezeWish, fleet_server::Fleet,
+        self, CampaignControl, CampaignName, CampaignStart, CampaignStarted, ControlResponse,
+        Document, Empty, FleetSettings, FreezeRequest, fleet_server::Fleet,
     },
 };
 use grayfin_types::{
@@ -85,7 +85,7 @@ impl FleetService {
         request_id: String,
         action: FleetAction,
         reason: String,
-    ) -> Result<ControlAnswer, Status> {
+    ) -> Result<ControlResponse, Status> {
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;
@@ -208,7 +208,7 @@ impl Fleet for FleetService {
     async fn apply(
         &self,
         request: Request<FleetSettings>,
-    ) -> Result<Response<ControlAnswer>, Status> {
+    ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
         let settings: FleetConfig = parse_document("Settings", message.settings.as_ref())?;
@@ -228,8 +228,8 @@ impl Fleet for FleetService {
 
     async fn change_freeze(
         &self,
-        request: Request<FreezeWish>,
-    ) -> Result<Response<ControlAnswer>, Status> {
+        request: Request<FreezeRequest>,
+    ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
 
@@ -314,7 +314,7 @@ impl Fleet for FleetService {
 
         let fleet_rollout =
             if response.accepted { fleet_rollout.to_string() } else { String::new() };
-        let ControlAnswer { code, why, .. } = response;
+        let ControlResponse { code, why, .. } = response;
         Ok(Response::new(CampaignStarted { campaign: fleet_rollout, code, why }))
     }
 
@@ -352,7 +352,7 @@ impl Fleet for FleetService {
     async fn control(
         &self,
         request: Request<CampaignControl>,
-    ) -> Result<Response<ControlAnswer>, Status> {
+    ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
         let message = request.into_inner();
         let rollout_action = match message.action() {

@@ -239,7 +239,7 @@ impl Peer {
         Ok(report)
     }
 
-    pub(crate) fn parse_promise_answer(&self, answer: &v1::PromiseAnswer) -> Result<Cmd, Error> {
+    pub(crate) fn parse_promise_answer(&self, answer: &v1::PromiseResponse) -> Result<Cmd, Error> {
         Ok(Cmd::RecordPromise(PromiseAnswered {
             host: self.host.clone(),
             cluster: self.resolve_cluster(&answer.cluster)?,
@@ -252,7 +252,7 @@ impl Peer {
         }))
     }
 
-    pub(crate) fn parse_order_answer(&self, answer: &v1::OrderAnswer) -> Result<Cmd, Error> {
+    pub(crate) fn parse_order_answer(&self, answer: &v1::OrderResponse) -> Result<Cmd, Error> {
         let parse_state = |state| documents::read("SequenceState", Some(state)).map_err(malformed);
         let mut state: Option<SequenceState> =
             answer.state.as_ref().map(parse_state).transpose()?;
@@ -275,7 +275,7 @@ impl Peer {
 
     pub(crate) fn parse_permit_request(
         &self,
-        request: &v1::GoRequest,
+        request: &v1::PermitRequest,
     ) -> Result<permit::Request, Error> {
         if request.nodes.len() > NODES_MAX {
             return Err(Error::Malformed(format!("more than {NODES_MAX} nodes")));
@@ -506,7 +506,7 @@ impl Committer {
             "permit answered"
         );
 
-        let response = v1::GoAnswer {
+        let response = v1::PermitResponse {
             authority: Some(self.ctx.authority()),
             cluster: request.cluster.to_string(),
             token: request.token.0,
@@ -736,9 +736,9 @@ mod tests {
             Err(Error::Identity(_))
         ));
         let peer = greet(&hello()).unwrap();
-        let answer = v1::PromiseAnswer { cluster: "other".to_owned(), ..Default::default() };
+        let answer = v1::PromiseResponse { cluster: "other".to_owned(), ..Default::default() };
         assert!(matches!(peer.parse_promise_answer(&answer), Err(Error::Identity(_))));
-        let answer = v1::PromiseAnswer { cluster: "trade".to_owned(), ..Default::default() };
+        let answer = v1::PromiseResponse { cluster: "trade".to_owned(), ..Default::default() };
         assert!(peer.parse_promise_answer(&answer).is_ok());
     }
 

@@ -547,7 +547,7 @@ impl AgentSession {
                 });
                 None
             }
-            from_host::Message::LookedAgain(reprobe) => {
+            from_host::Message::HostFactsDelta(reprobe) => {
                 self.handle_reprobe(&reprobe)?;
                 None
             }
@@ -612,7 +612,7 @@ impl AgentSession {
 
     /// Handles a probe result that refers to an earlier probe (`same_as`) instead of repeating its
     /// facts. Fails if the view does not have those facts.
-    fn handle_reprobe(&self, reprobe: &v1::LookedAgain) -> Result<(), Error> {
+    fn handle_reprobe(&self, reprobe: &v1::HostFactsDelta) -> Result<(), Error> {
         let ctx = &self.ctx;
         let host = &self.peer.host;
         let cluster = self.peer.resolve_cluster(&reprobe.cluster)?;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::body::Bytes;
 use grayfin_language::Language;
-use grayfin_proto::{command_line::sanitize, server::CallSlot, v1::PageWish};
+use grayfin_proto::{command_line::sanitize, server::CallSlot, v1::PageRequest};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -58,7 +58,7 @@ impl Feeds {
     pub(super) fn subscribe(
         self: &Arc<Self>,
         pages: &WebService,
-        request: PageWish,
+        request: PageRequest,
         acquire_slot: impl FnOnce() -> Option<CallSlot>,
     ) -> Option<Feed> {
         let key = (request.path.clone(), request.for_operator, request.language.clone());
@@ -84,7 +84,7 @@ impl Feeds {
     async fn render_while_watched(
         &self,
         pages: &WebService,
-        request: &PageWish,
+        request: &PageRequest,
         key: &PageKey,
         out: &watch::Sender<Option<Arc<RenderedPage>>>,
     ) {

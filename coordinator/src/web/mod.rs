@@ -27,7 +27,7 @@ use grayfin_proto::{
     client::error_chain,
     clock::{system_ms, wall_ms},
     documents, server,
-    v1::{Document, Empty, PageWish, WebLink, web_client::WebClient, web_server::Web},
+    v1::{Document, Empty, PageRequest, WebLink, web_client::WebClient, web_server::Web},
 };
 use grayfin_types::Code;
 use jiff::tz::TimeZone;
@@ -170,7 +170,7 @@ impl WebService {
     }
 
     /// Has the leader render a page.
-    async fn fetch_page(&self, request: &PageWish) -> Result<Page, Status> {
+    async fn fetch_page(&self, request: &PageRequest) -> Result<Page, Status> {
         let ctx = &self.0.ctx;
         let remote_leader = ctx.leadership().leader.filter(|(id, _)| *id != ctx.store.id());
         let page = async {
@@ -208,7 +208,7 @@ impl WebService {
         Ok(channel)
     }
 
-    async fn render_locally(&self, request: PageWish) -> Result<Page, Status> {
+    async fn render_locally(&self, request: PageRequest) -> Result<Page, Status> {
         let ctx = &self.0.ctx;
         require_leader(ctx).await?;
         let _guard = ctx.drawing.lock().await;
@@ -284,14 +284,14 @@ impl Web for WebService {
         Ok(Response::new(WebLink { url, valid_ms: LINK_MS }))
     }
 
-    async fn draw(&self, request: Request<PageWish>) -> Result<Response<Document>, Status> {
+    async fn draw(&self, request: Request<PageRequest>) -> Result<Response<Document>, Status> {
         let for_operator = if auth::require_coordinator(&request).is_ok() {
             request.get_ref().for_operator
         } else {
             auth::require_viewer(&request)?;
             auth::is_operator(&request)
         };
-        let page = self.render_locally(PageWish { for_operator, ..request.into_inner() });
+        let page = self.render_locally(PageRequest { for_operator, ..request.into_inner() });
         auth::with_deadline(DRAW_MAX, async { Ok(documents::to_document(&page.await?)) }).await
     }
 }

@@ -17,7 +17,7 @@ use axum::{
 };
 use data_encoding::BASE64URL_NOPAD;
 use grayfin_language::Language;
-use grayfin_proto::{clock::system_ms, server::ConcurrencyLimits, v1::PageWish};
+use grayfin_proto::{clock::system_ms, server::ConcurrencyLimits, v1::PageRequest};
 use maud::{Html, html};
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
@@ -168,7 +168,7 @@ impl RouterState {
         let path = if address.len() > ADDRESS_MAX { "/none" } else { address };
         let path = path.to_owned();
         let language = language.code().to_owned();
-        let request = PageWish { path, for_operator: principal.is_operator, language };
+        let request = PageRequest { path, for_operator: principal.is_operator, language };
         let feed = self.feeds.subscribe(&self.pages, request, || {
             self.open_pages.try_acquire(&principal.name, PAGES_MAX)
         });

@@ -7,7 +7,7 @@ use grayfin_coordinator_core::Cmd;
 use grayfin_language::{Language, catalogue::LONE_WORDS};
 use grayfin_proto::{
     certificates::Identity,
-    v1::{PageWish, web_client::WebClient},
+    v1::{PageRequest, web_client::WebClient},
 };
 use grayfin_types::HostId;
 use tokio::net::TcpListener;
@@ -52,7 +52,7 @@ async fn texts_by_name(names: &[&str]) -> Vec<Vec<String>> {
     let viewer = lab.pki.files(&Identity::Viewer("vera".to_owned()));
     let web = WebClient::new(viewer.channel(&running.address().to_string()).unwrap());
     // Pages are compared, so the note about a coordinator that has just started must be gone from all.
-    let request = PageWish { path: format!("/cluster/{NEUTRAL}"), ..PageWish::default() };
+    let request = PageRequest { path: format!("/cluster/{NEUTRAL}"), ..PageRequest::default() };
     until_told("the start to be over", async || {
         let page = web.clone().draw(request.clone()).await.ok()?.into_inner();
         (!String::from_utf8_lossy(&page.json).contains("刚刚启动")).then_some(())
@@ -66,7 +66,7 @@ async fn texts_by_name(names: &[&str]) -> Vec<Vec<String>> {
         let id = common::rollout_id(&number.to_string());
         for path in [format!("/cluster/{name}"), format!("/rollout/{id}"), format!("/report/{id}")]
         {
-            let request = PageWish { path, for_operator: true, ..PageWish::default() };
+            let request = PageRequest { path, for_operator: true, ..PageRequest::default() };
             let draw = async || web.clone().draw(request.clone()).await.ok();
             let page = until_told("a page", draw).await.into_inner();
             texts.push(visible_text(&String::from_utf8(page.json).unwrap()));

@@ -5,7 +5,7 @@ use grayfin_proto::{
     documents,
     v1::{
         CampaignAction, CampaignControl, CampaignName, CampaignStart, Empty, FleetSettings,
-        FreezeWish, fleet_client::FleetClient,
+        FreezeRequest, fleet_client::FleetClient,
     },
 };
 use grayfin_types::{
@@ -60,12 +60,12 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
         assert_eq!(plan.waves[0].clusters[0].readiness, Readiness::Ready, "{plan:#?}");
         assert!(plan.ready && plan.ends_ms.is_some_and(|end| end > plan.at_ms), "{plan:#?}");
 
-        let freeze = FreezeWish {
+        let freeze = FreezeRequest {
             request_id: "freeze".to_owned(),
             from_ms: 1,
             until_ms: u64::MAX,
             reason: "year end".to_owned(),
-            ..FreezeWish::default()
+            ..FreezeRequest::default()
         };
         assert!(ann.change_freeze(freeze).await.unwrap().get_ref().accepted);
         let start = CampaignStart {
@@ -80,10 +80,10 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
 
         let shown: FleetOverview = read(ann.show(Empty {}).await.unwrap().get_ref());
         assert!(!shown.clusters[0].window.open, "{shown:#?}");
-        let end = FreezeWish {
+        let end = FreezeRequest {
             request_id: "end".to_owned(),
             end: shown.freezes[0].id,
-            ..FreezeWish::default()
+            ..FreezeRequest::default()
         };
         assert!(ann.change_freeze(end).await.unwrap().get_ref().accepted);
         let done = until_told("the fleet rollout to succeed", async || {
@@ -127,7 +127,7 @@ fn an_approval_that_selects_nobody_blocks_and_a_freeze_takes_the_spelling_of_the
         let (request_id, reason) = ("freeze".to_owned(), "year end".to_owned());
         let select = "ENV=prod，region=sh".to_owned();
         let freeze =
-            FreezeWish { request_id, from_ms: 1, until_ms: u64::MAX, reason, select, end: 0 };
+            FreezeRequest { request_id, from_ms: 1, until_ms: u64::MAX, reason, select, end: 0 };
         assert!(ann.change_freeze(freeze).await.unwrap().get_ref().accepted);
         let shown: FleetOverview = read(ann.show(Empty {}).await.unwrap().get_ref());
         assert_eq!(shown.freezes[0].select.to_string(), "env=prod,region=sh");
@@ -157,7 +157,7 @@ fn viewers_look_and_only_operators_change_anything() {
         };
         let answers = [
             vic.apply(settings).await.err(),
-            vic.change_freeze(FreezeWish::default()).await.err(),
+            vic.change_freeze(FreezeRequest::default()).await.err(),
             vic.start(start).await.err(),
             vic.control(stop).await.err(),
         ];

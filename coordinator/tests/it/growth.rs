@@ -13,7 +13,7 @@ use grayfin_coordinator_core::{
 use grayfin_proto::{
     certificates::Identity,
     v1::{
-        ControlAnswer, CoordinatorsAction, CoordinatorsAnswer, CoordinatorsRequest, Empty,
+        ControlResponse, CoordinatorsAction, CoordinatorsRequest, CoordinatorsResponse, Empty,
         RolloutName, Sealed, group_client::GroupClient,
     },
 };
@@ -68,7 +68,7 @@ impl GroupFixture {
         id: u64,
         port: u16,
         request_id: &str,
-    ) -> Result<ControlAnswer, Status> {
+    ) -> Result<ControlResponse, Status> {
         let request = CoordinatorsRequest {
             request_id: request_id.to_owned(),
             action: action.into(),
@@ -100,7 +100,7 @@ impl GroupFixture {
         assert!(done.accepted, "{}", done.why);
     }
 
-    async fn seen(&self, at: u16) -> CoordinatorsAnswer {
+    async fn seen(&self, at: u16) -> CoordinatorsResponse {
         operator(&self.pki, at).coordinators(Empty {}).await.unwrap().into_inner()
     }
 
@@ -128,7 +128,7 @@ impl GroupFixture {
     }
 }
 
-fn ids(answer: &CoordinatorsAnswer) -> Vec<(u64, bool)> {
+fn ids(answer: &CoordinatorsResponse) -> Vec<(u64, bool)> {
     answer.coordinators.iter().map(|c| (c.id, c.voter)).collect()
 }
 

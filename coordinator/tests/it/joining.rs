@@ -10,7 +10,7 @@ use grayfin_proto::{
     joining::{self, Fingerprint, JoinToken},
     v1::{
         CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, Empty, FromHost, HostJoins,
-        HostName, JoinAnswer, JoinRequest, PackageGet, Refusal, TokenRequest,
+        HostName, JoinRequest, JoinResponse, PackageGet, Refusal, TokenRequest,
         admission_client::AdmissionClient, from_host::Message, join_request::Who,
         packages_client::PackagesClient,
     },
@@ -68,7 +68,7 @@ impl JoinFixture {
         made.token.parse().unwrap()
     }
 
-    async fn ask(&self, token: &JoinToken, host: HostJoins, trial: bool) -> JoinAnswer {
+    async fn ask(&self, token: &JoinToken, host: HostJoins, trial: bool) -> JoinResponse {
         let request = JoinRequest {
             wire: WIRE,
             token: token.id.clone(),
@@ -94,7 +94,12 @@ impl JoinFixture {
     }
 
     /// Keeps what a host got, as its agent would.
-    fn keep(&self, name: &str, answer: &JoinAnswer, asking: &certificates::KeyAndCsr) -> TlsFiles {
+    fn keep(
+        &self,
+        name: &str,
+        answer: &JoinResponse,
+        asking: &certificates::KeyAndCsr,
+    ) -> TlsFiles {
         let file = |suffix: &str, text: &str| -> PathBuf {
             let file = self.dir.path().join(format!("{name}{suffix}"));
             fs::write(&file, text).unwrap();

@@ -15,7 +15,7 @@ use grayfin_proto::{
     documents,
     packages::PIECE,
     v1::{
-        Document, Empty, PackageFile, PackageGet, PackagePut, PackageWish,
+        Document, Empty, PackageFile, PackageGet, PackagePut, PackageRequest,
         packages_client::PackagesClient,
     },
 };
@@ -88,9 +88,9 @@ fn put(package: &PackageFile, offset: u64, data: &[u8]) -> PackagePut {
     PackagePut { package: Some(package.clone()), offset, data: data.to_vec() }
 }
 
-fn wish(id: &str, package: &PackageFile) -> PackageWish {
+fn wish(id: &str, package: &PackageFile) -> PackageRequest {
     let (request_id, package) = (id.to_owned(), Some(package.clone()));
-    PackageWish { request_id, package, reason: String::new() }
+    PackageRequest { request_id, package, reason: String::new() }
 }
 
 /// Sends everything that is missing, and adds it. The pieces are as large as those of older command lines.

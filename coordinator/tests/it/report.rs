@@ -6,7 +6,7 @@ use grayfin_coordinator::api::v1;
 use grayfin_coordinator_core::Cmd;
 use grayfin_proto::{
     certificates::Identity,
-    v1::{PageWish, web_client::WebClient},
+    v1::{PageRequest, web_client::WebClient},
 };
 use grayfin_types::{
     Code,
@@ -112,7 +112,7 @@ fn the_first_screen_has_what_a_ticket_needs_and_bad_news_first() {
 
         let viewer = lab.pki.files(&Identity::Viewer("vera".to_owned()));
         let mut web = WebClient::new(viewer.channel(&running.address().to_string()).unwrap());
-        let request = PageWish { path: format!("/rollout/{id}"), ..PageWish::default() };
+        let request = PageRequest { path: format!("/rollout/{id}"), ..PageRequest::default() };
         let page = String::from_utf8(web.draw(request).await.unwrap().into_inner().json).unwrap();
         let bars = |class: &str| page.matches(&format!(r#"<rect class=\"{class}\" x="#)).count();
         assert_eq!(["downtime works", "band bad", "band wait"].map(bars), [3, 1, 1]);

@@ -164,7 +164,7 @@ fn an_unchanged_probe_result_is_sent_abridged_and_kept_in_full() {
             (other(5), true, other(5)),
         ] {
             let message = told.encode(facts);
-            assert_eq!(matches!(message, Message::LookedAgain(_)), is_short, "{message:?}");
+            assert_eq!(matches!(message, Message::HostFactsDelta(_)), is_short, "{message:?}");
             for message in [
                 message,
                 Message::Ping(v1::Ping { nonce: kept.probe_seq * 2 + u64::from(is_short) }),

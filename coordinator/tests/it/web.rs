@@ -12,7 +12,7 @@ use grayfin_coordinator_core::Cmd;
 use grayfin_language::Language;
 use grayfin_proto::{
     certificates::{self, Identity},
-    v1::{Empty, Hello, PageWish, web_client::WebClient},
+    v1::{Empty, Hello, PageRequest, web_client::WebClient},
 };
 use grayfin_types::{Code, Generation, events::EventBody, reason::Reason, rollout::RolloutState};
 use http_body_util::BodyExt;
@@ -118,7 +118,8 @@ fn the_page_is_for_whoever_had_a_link_until_his_certificate_is_revoked() {
 
         let agent = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
         let mut calls = WebClient::new(channel(&lab, &agent, running.address()));
-        let request = PageWish { path: "/".to_owned(), for_operator: true, ..PageWish::default() };
+        let request =
+            PageRequest { path: "/".to_owned(), for_operator: true, ..PageRequest::default() };
         assert_eq!(calls.draw(request).await.unwrap_err().code(), tonic::Code::PermissionDenied);
         assert_eq!(calls.login(Empty {}).await.unwrap_err().code(), tonic::Code::PermissionDenied);
 

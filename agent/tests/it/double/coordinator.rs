@@ -76,9 +76,9 @@ pub(crate) struct CoordinatorState {
     pub(crate) passing: Vec<Report>,
     pub(crate) hellos: Vec<v1::Hello>,
     pub(crate) outbox: Vec<v1::Order>,
-    pub(crate) answers: BTreeMap<u64, Vec<v1::OrderAnswer>>,
-    pub(crate) promises: Vec<v1::PromiseAnswer>,
-    pub(crate) gos: Vec<v1::GoRequest>,
+    pub(crate) answers: BTreeMap<u64, Vec<v1::OrderResponse>>,
+    pub(crate) promises: Vec<v1::PromiseResponse>,
+    pub(crate) gos: Vec<v1::PermitRequest>,
     pub(crate) host_facts: Vec<HostFacts>,
     /// What the next welcome says; with 0 the host agent keeps its own.
     pub(crate) look_interval_ms: u32,
@@ -322,7 +322,7 @@ impl Coordinator {
         }
     }
 
-    pub(crate) async fn answer(&self, number: u64) -> v1::OrderAnswer {
+    pub(crate) async fn answer(&self, number: u64) -> v1::OrderResponse {
         self.until(&format!("answer to order {number}"), |world| {
             world.answers.get(&number).and_then(|answers| answers.first().cloned())
         })
@@ -431,7 +431,7 @@ impl Service {
                 world.host_facts.push(facts);
                 None
             }
-            from_host::Message::LookedAgain(again) => {
+            from_host::Message::HostFactsDelta(again) => {
                 let facts = newest.get_mut(&again.cluster).unwrap();
                 assert_eq!(facts.probe_seq, again.same_as);
                 again.apply_to(facts);
@@ -474,7 +474,7 @@ impl Service {
                     authority.term -= 1;
                 }
                 (world.go != Go::Silent).then(|| {
-                    to_host::Message::Go(v1::GoAnswer {
+                    to_host::Message::Go(v1::PermitResponse {
                         authority: Some(authority),
                         cluster: asked.cluster,
                         token: asked.token,
@@ -589,7 +589,7 @@ impl Admission for Service {
     async fn create_token(
         &self,
         _: Request<v1::TokenRequest>,
-    ) -> Result<Response<v1::TokenAnswer>, Status> {
+    ) -> Result<Response<v1::TokenResponse>, Status> {
         Err(Status::unimplemented("create_token"))
     }
 
@@ -600,18 +600,18 @@ impl Admission for Service {
     async fn revoke_token(
         &self,
         _: Request<v1::TokenName>,
-    ) -> Result<Response<v1::ControlAnswer>, Status> {
+    ) -> Result<Response<v1::ControlResponse>, Status> {
         Err(Status::unimplemented("revoke_token"))
     }
 
     async fn remove_host(
         &self,
         _: Request<v1::HostName>,
-    ) -> Result<Response<v1::ControlAnswer>, Status> {
+    ) -> Result<Response<v1::ControlResponse>, Status> {
         Err(Status::unimplemented("remove_host"))
     }
 
-    async fn leave(&self, _: Request<v1::Empty>) -> Result<Response<v1::ControlAnswer>, Status> {
+    async fn leave(&self, _: Request<v1::Empty>) -> Result<Response<v1::ControlResponse>, Status> {
         Err(Status::unimplemented("leave"))
     }
 }

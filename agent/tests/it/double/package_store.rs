@@ -111,15 +111,15 @@ impl Packages for Service {
 
     async fn add(
         &self,
-        _: Request<v1::PackageWish>,
-    ) -> Result<Response<v1::ControlAnswer>, Status> {
+        _: Request<v1::PackageRequest>,
+    ) -> Result<Response<v1::ControlResponse>, Status> {
         nobody_asks()
     }
 
     async fn remove(
         &self,
-        _: Request<v1::PackageWish>,
-    ) -> Result<Response<v1::ControlAnswer>, Status> {
+        _: Request<v1::PackageRequest>,
+    ) -> Result<Response<v1::ControlResponse>, Status> {
         nobody_asks()
     }
 

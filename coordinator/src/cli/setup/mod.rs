@@ -22,8 +22,8 @@ use grayfin_proto::{
     joining::{self, JoinToken},
     service,
     v1::{
-        CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, Greeting, JoinAnswer,
-        JoinRequest, join_request::Who,
+        CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, Greeting, JoinRequest,
+        JoinResponse, join_request::Who,
     },
 };
 use grayfin_types::{Code, ids::MAX_ID_BYTES, text::shell_quote};
@@ -187,7 +187,7 @@ fn join_group(
     let token = command_line::read_token(token_file).map_err(|e| Error::usage(e.to_string()))?;
 
     let runtime = build_runtime()?;
-    let send = |trial: bool, coordinator: CoordinatorJoins| -> Result<JoinAnswer, Error> {
+    let send = |trial: bool, coordinator: CoordinatorJoins| -> Result<JoinResponse, Error> {
         let request = JoinRequest {
             wire: WIRE,
             token: token.id.clone(),
@@ -235,7 +235,7 @@ async fn request_admission(
     token: &JoinToken,
     peer: &str,
     request: &JoinRequest,
-) -> Result<JoinAnswer, Error> {
+) -> Result<JoinResponse, Error> {
     let answer = joining::request_join(token, Some(peer), request).await;
     let answer = answer.map_err(|e| Error::refused(Code::Unreachable, e.to_string()))?;
     if answer.accepted {

@@ -11,8 +11,8 @@ use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 use grayfin_proto::{
     codec::SmallBufferCodec,
     v1::{
-        CalendarsWanted, ControlAnswer, ControlRequest, Document, Empty, FromHost, PackagesWanted,
-        ToHost, WatchRequest, Welcome, from_host, to_host,
+        CalendarsWanted, ControlRequest, ControlResponse, Document, Empty, FromHost,
+        PackagesWanted, ToHost, WatchRequest, Welcome, from_host, to_host,
     },
 };
 use hyper::http;
@@ -118,7 +118,10 @@ impl Reference {
             "/grayfin.v1.Operator/Control" => {
                 let control = |_: Request<ControlRequest>| async {
                     self.replay_events();
-                    Ok(Response::new(ControlAnswer { accepted: true, ..ControlAnswer::default() }))
+                    Ok(Response::new(ControlResponse {
+                        accepted: true,
+                        ..ControlResponse::default()
+                    }))
                 };
                 grpc().unary(service_fn(control), request).await
             }

@@ -391,7 +391,7 @@ impl<W: World> Agent<W> {
             && disk.core.promise(&self.world.cluster(), Token(request.token)).is_ok();
         let position = self.publish_ledger(&disk);
         drop(disk);
-        let answer = v1::PromiseAnswer {
+        let answer = v1::PromiseResponse {
             cluster: request.cluster,
             token: request.token,
             promised,
@@ -407,7 +407,7 @@ impl<W: World> Agent<W> {
     async fn handle_order(&self, order: v1::Order, out: &Outbound) {
         let mut disk = self.disk.lock().await;
         let (response, _) = disk.core.order(&decode_order(&order));
-        let answer = v1::OrderAnswer {
+        let answer = v1::OrderResponse {
             cluster: order.cluster.clone(),
             number: order.number,
             token: order.token,
@@ -534,7 +534,7 @@ impl<W: World> Agent<W> {
             disk.requests += 1;
             let request = disk.requests;
             drop(disk);
-            let ask = v1::GoRequest {
+            let ask = v1::PermitRequest {
                 cluster: self.world.cluster().to_string(),
                 token: token.0,
                 request,
