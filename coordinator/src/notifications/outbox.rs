@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use grayfin_coordinator_core::{
     advice::notifications::{is_pause, is_success},
-    state::verdicts::verdict,
+    state::code_policy::code_policy,
 };
 use grayfin_proto::backoff::Backoff;
 use grayfin_types::{
@@ -62,7 +62,7 @@ enum Priority {
 impl Priority {
     fn of(Message { notification, outlook, .. }: &Message) -> Self {
         match (outlook.urgent, is_success(notification)) {
-            _ if notification.code.is_some_and(|code| verdict(code).is_alarm) => Self::Alarm,
+            _ if notification.code.is_some_and(|code| code_policy(code).is_alarm) => Self::Alarm,
             (true, false) => Self::UrgentFailure,
             (true, true) => Self::UrgentSuccess,
             (false, true) => Self::Success,
@@ -144,7 +144,7 @@ impl Delivery {
 /// Whether `end` says that an alarm has ended, and `alarm` raises one for the same cluster.
 fn is_end_and_alarm(end: &Notification, alarm: &Notification) -> bool {
     end.event == NotificationKind::Resolved
-        && alarm.code.is_some_and(|code| verdict(code).is_alarm)
+        && alarm.code.is_some_and(|code| code_policy(code).is_alarm)
         && alarm.cluster == end.cluster
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     advice::notifications::{is_pause, is_success},
-    state::verdicts::verdict,
+    state::code_policy::code_policy,
     status_view::impact::ImpactSummary,
 };
 use grayfin_language::Language;
@@ -278,7 +278,7 @@ impl Message {
             translate("paused")
         } else if matches!(notification.event, NotificationKind::Resolved) {
             translate("alarm has ended")
-        } else if notification.code.is_some_and(|code| verdict(code).is_alarm) {
+        } else if notification.code.is_some_and(|code| code_policy(code).is_alarm) {
             translate("needs you")
         } else if has_halted_or_ended && let Some(state) = notification.state {
             translate(&state.to_string())

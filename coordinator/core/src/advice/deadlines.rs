@@ -10,7 +10,7 @@ use grayfin_types::{
 
 use crate::{
     advice::operator_actions::is_busy,
-    state::{Rollout, StagingProgress, State, deadlines::WaitClass, verdicts::verdict},
+    state::{Rollout, StagingProgress, State, code_policy::code_policy, deadlines::WaitClass},
 };
 
 /// The step that a host agent is working on.
@@ -36,7 +36,8 @@ pub(crate) fn shown_waits(state: &State, rollout: &Rollout, waits: Vec<Reason>) 
             why.code == Code::WorkloadFails
                 || (why.code == Code::ClientsAffected
                     && waits.iter().any(|it| {
-                        it.subject_key() == why.subject_key() && verdict(it.code).failure.is_some()
+                        it.subject_key() == why.subject_key()
+                            && code_policy(it.code).failure.is_some()
                     }))
         };
         let alarms = state.clusters_of(rollout).flat_map(|it| state.alarm_reasons(it));
@@ -60,7 +61,7 @@ pub(crate) fn with_deadlines(rollout: &Rollout, mut waits: Vec<Reason>) -> Vec<R
     }
 
     waits.sort_by_key(|why| {
-        let class = verdict(why.code).wait_class;
+        let class = code_policy(why.code).wait_class;
         (!rollout.is_overdue_for(class), class)
     });
     // No way out works before the coordinator is recovered.

@@ -19,7 +19,9 @@ use grayfin_types::{
 
 use crate::{
     advice::{data_loss, rollback},
-    state::{HostLock, HostRun, Rollout, StagingProgress, State, gate::Gate, verdicts::verdict},
+    state::{
+        HostLock, HostRun, Rollout, StagingProgress, State, code_policy::code_policy, gate::Gate,
+    },
 };
 
 /// Says how to start a node that nothing may restart.
@@ -182,7 +184,7 @@ pub(crate) fn is_left_down_at_abort(sequence: Option<&SequenceState>) -> bool {
     let Some(SequenceState::Failed { first_start: true, code, .. }) = sequence else {
         return false;
     };
-    verdict(*code).failure.is_some_and(|rule| rule.check != Gate::MemoryLoss)
+    code_policy(*code).failure.is_some_and(|rule| rule.check != Gate::MemoryLoss)
 }
 
 fn actions_by_state(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {

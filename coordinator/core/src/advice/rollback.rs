@@ -9,7 +9,9 @@ use grayfin_types::{
 
 use crate::{
     advice::data_loss,
-    state::{FailedHost, Failure, HostRun, Rollout, State, commands::Response, verdicts::verdict},
+    state::{
+        FailedHost, Failure, HostRun, Rollout, State, code_policy::code_policy, commands::Response,
+    },
 };
 
 pub(crate) const ROLLBACKS_KEPT: usize = 50;
@@ -64,7 +66,7 @@ pub(crate) fn offer(state: &State, rollout: &Rollout) -> Option<RollbackOffer> {
 /// Whether it is a rollback in which the older version has failed on a host.
 pub(crate) fn has_failed(state: &State, rollout: &Rollout) -> bool {
     let is_from_rollback = |failure: &Failure| {
-        !verdict(failure.code).is_obstructed_start()
+        !code_policy(failure.code).is_obstructed_start()
             && (failure.rollout == rollout.id || failure.is_of(&rollout.plan.target))
     };
     rollout.plan.kind().is_rollback()
@@ -79,7 +81,7 @@ fn is_left_down_by_version(run: &HostRun) -> bool {
     run.is_left_down()
         && !matches!(
             run.sequence(),
-            Some(SequenceState::Failed { code, .. }) if verdict(*code).is_obstructed_start()
+            Some(SequenceState::Failed { code, .. }) if code_policy(*code).is_obstructed_start()
         )
 }
 

@@ -12,7 +12,8 @@ use grayfin_types::{
 use crate::{
     advice::clocks,
     state::{
-        Fleet, FleetRollout, FleetRolloutMember, MarketCalendar, Rollout, State, verdicts::verdict,
+        Fleet, FleetRollout, FleetRolloutMember, MarketCalendar, Rollout, State,
+        code_policy::code_policy,
     },
     view::View,
 };
@@ -42,7 +43,7 @@ pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> 
             member.is_none_or(|it| !it.is_in_progress() && it.state != ClusterState::Soaking);
 
         let needs_repair = state.has_failed_hosts(cluster)
-            || halt.is_some_and(|why| verdict(why.code).failure.is_some());
+            || halt.is_some_and(|why| code_policy(why.code).failure.is_some());
         let remedy = if needs_repair {
             let repair = repair_command(cluster);
             format!(
@@ -280,7 +281,7 @@ fn active_freeze<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Opti
 
 /// Returns whether a rollout that waits for these reasons may wait for days.
 pub(crate) fn is_postponed(reasons: &[Reason]) -> bool {
-    reasons.iter().any(|why| verdict(why.code).is_postponement)
+    reasons.iter().any(|why| code_policy(why.code).is_postponement)
 }
 
 /// The safety margin on a predicted time, as a divisor: a quarter.

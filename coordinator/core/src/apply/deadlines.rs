@@ -12,9 +12,9 @@ use crate::{
     },
     apply::{Applier, notifications::enqueue},
     state::{
+        code_policy::code_policy,
         commands::Response,
         deadlines::{WaitClass, WaitClocks},
-        verdicts::verdict,
     },
 };
 
@@ -50,7 +50,7 @@ impl Applier<'_> {
         let waits = with_deadlines(rollout, rollout.waiting.clone());
         let reason = waits
             .iter()
-            .find(|why| rollout.is_overdue_for(verdict(why.code).wait_class))
+            .find(|why| rollout.is_overdue_for(code_policy(why.code).wait_class))
             .or_else(|| waits.first());
         let notification =
             rollout_notification(rollout, NotificationKind::Waiting, reason, self.at_ms);

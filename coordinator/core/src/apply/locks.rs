@@ -19,8 +19,8 @@ use crate::{
     state::{
         CloseAs, HostLock, Hosts, LockStage, OrderBody, OrderKind, PermitRecord, Promise,
         StagingProgress, State,
+        code_policy::code_policy,
         commands::{PermitDecision, PromiseAnswered, Response},
-        verdicts::verdict,
     },
 };
 
@@ -372,7 +372,8 @@ impl Applier<'_> {
         };
         let last_permit = run.last_go.as_ref();
         let is_duplicate = last_permit == Some(&record);
-        let can_wait = |code: Code| verdict(code).is_postponement || verdict(code).is_probe_result;
+        let can_wait =
+            |code: Code| code_policy(code).is_postponement || code_policy(code).is_probe_result;
         run.on_permit_answered(record, decision.reasons.iter().any(|why| can_wait(why.code)));
 
         if !is_duplicate {

@@ -28,8 +28,8 @@ use crate::{
     apply::Applier,
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, Halt, HostRun, LockStage, PendingHostAction, Rollout,
-        StagingProgress, TURNS_KEPT, WatchedProcesses, commands::Response, rollout::RolloutStart,
-        verdicts::verdict,
+        StagingProgress, TURNS_KEPT, WatchedProcesses, code_policy::code_policy,
+        commands::Response, rollout::RolloutStart,
     },
 };
 
@@ -366,7 +366,7 @@ impl Applier<'_> {
         // keeps its waits, so those of that decision would hide the halt's reason for good.
         let rollout = self.state.rollouts.get(id).filter(|it| it.state == RolloutState::Halted);
         let hides_halt = rollout.is_some_and(|rollout| {
-            let halt = rollout.halt.reason.as_ref().filter(|why| !verdict(why.code).is_alarm);
+            let halt = rollout.halt.reason.as_ref().filter(|why| !code_policy(why.code).is_alarm);
             halt.is_some_and(|why| rollout.waiting.contains(why) && !reasons.contains(why))
         });
         if hides_halt {

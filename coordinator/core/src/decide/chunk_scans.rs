@@ -7,7 +7,7 @@ use crate::{
     advice::windows::is_postponed,
     decide::{RolloutDecider, halted},
     gates::{Gate, GatePhase, failures::clearing_checks},
-    state::{HostRun, Rollout, State, verdicts::verdict},
+    state::{HostRun, Rollout, State, code_policy::code_policy},
     view::View,
 };
 
@@ -50,7 +50,7 @@ fn is_resting(rollout: &Rollout) -> bool {
             && is_postponed(&rollout.waiting)
             && !awaits_job);
     // A finding about the chunks stays on the screen until a scan shows that it is gone.
-    let mut checks = rollout.waiting.iter().filter_map(|why| verdict(why.code).check());
+    let mut checks = rollout.waiting.iter().filter_map(|why| code_policy(why.code).check());
     let has_chunk_finding = checks.any(Gate::scans_chunks);
 
     is_waiting

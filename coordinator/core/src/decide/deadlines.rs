@@ -19,9 +19,9 @@ use crate::{
     gates::Gate,
     state::{
         Rollout, State,
+        code_policy::code_policy,
         commands::{Cmd, NotificationAction},
         deadlines::{WaitClass, WaitClocks},
-        verdicts::verdict,
         workload::FEED_WAIT_MS,
     },
     view::{View, timers::WaitTimer},
@@ -110,7 +110,7 @@ impl Deadlines<'_> {
     fn inherits_failed_recovery(&self) -> bool {
         let mut codes = self.state.failed_hosts(&self.rollout.cluster).flat_map(|it| &it.codes);
         !self.rollout.has_begun()
-            && codes.any(|code| verdict(*code).wait_class == WaitClass::Recovery)
+            && codes.any(|code| code_policy(*code).wait_class == WaitClass::Recovery)
     }
 
     /// The rollouts that may go first: those that share a machine with this one, and their
@@ -150,7 +150,7 @@ impl Deadlines<'_> {
         // A halt was notified when it happened.
         let is_halted = self.rollout.state == RolloutState::Halted;
         let waits = self.rollout.waiting.iter().filter(|_| !is_halted);
-        let mut classes = BTreeSet::from_iter(waits.map(|why| verdict(why.code).wait_class));
+        let mut classes = BTreeSet::from_iter(waits.map(|why| code_policy(why.code).wait_class));
         if running_step(self.rollout).is_some() {
             classes.insert(WaitClass::Step);
         } else if classes.is_empty()

@@ -18,8 +18,8 @@ use crate::{
     },
     state::{
         CanaryPhase,
+        code_policy::code_policy,
         commands::Cmd,
-        verdicts::verdict,
         workload::{LossKind, PendingLosses},
     },
     view::live_canary_status,
@@ -144,7 +144,7 @@ impl RolloutDecider<'_> {
 
         let findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], &input);
         let mut failures = gates::failures(&findings);
-        failures.retain(|why| verdict(why.code).fails_clients());
+        failures.retain(|why| code_policy(why.code).fails_clients());
         failures.extend(write_failure.filter(|why| why.code == Code::WritesFail).cloned());
         let record = |reason| Cmd::RecordFailure { rollout: rollout.id.clone(), reason };
         self.commands.extend(failures.into_iter().map(record));

@@ -23,7 +23,8 @@ use crate::{
     decide::{Actions, RolloutDecider, proofs, vouching},
     gates::{self, GateInput, GatePhase, evidence::feeds},
     state::{
-        HostRun, LockStage, State, commands::Cmd, read_back::ReadBackPurpose, verdicts::verdict,
+        HostRun, LockStage, State, code_policy::code_policy, commands::Cmd,
+        read_back::ReadBackPurpose,
     },
     view::{Soak, View},
 };
@@ -312,10 +313,10 @@ impl<'a> RolloutDecider<'a> {
 /// Chooses the wait that a halt after the recovery timeout names.
 fn main_timeout_cause(waiting: &[Reason]) -> Option<&Reason> {
     // An abort records the reason of the halt, so a failure comes before a mere wait.
-    let failure = waiting.iter().find(|why| verdict(why.code).failure.is_some());
+    let failure = waiting.iter().find(|why| code_policy(why.code).failure.is_some());
     // A refused login makes nodes seem to fail, so it outranks any failure but a chunk scan's.
     let is_scanned =
-        |why: &&Reason| verdict(why.code).check().is_some_and(gates::Gate::scans_chunks);
+        |why: &&Reason| code_policy(why.code).check().is_some_and(gates::Gate::scans_chunks);
     let login_failure = waiting.iter().find(|why| why.code == Code::CredentialsRefused);
     failure.filter(is_scanned).or(login_failure).or(failure).or_else(|| waiting.first())
 }
@@ -505,7 +506,7 @@ impl RolloutDecider<'_> {
             .map_or(0, |stage| self.now_ms.saturating_sub(stage.at_ms));
         let is_timed_out = waited_ms > rollout.plan.policy.recover_timeout_ms;
         // A host that cannot be observed may be fine, so the rollout waits beyond the timeout.
-        let is_unobserved = |code: Code| verdict(code).is_unobserved;
+        let is_unobserved = |code: Code| code_policy(code).is_unobserved;
         let may_wait = !is_timed_out || blockers.iter().any(|why| is_unobserved(why.code));
         if !ok && may_wait {
             self.waiting.extend(blockers);

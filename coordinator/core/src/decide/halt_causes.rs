@@ -16,7 +16,7 @@ use crate::{
     gates::{
         self, Gate, GateInput, GatePhase, evidence::memory::missing_objects, new_version::old_nodes,
     },
-    state::{commands::Cmd, verdicts::verdict},
+    state::{code_policy::code_policy, commands::Cmd},
 };
 
 impl RolloutDecider<'_> {
@@ -56,12 +56,12 @@ impl RolloutDecider<'_> {
         let is_own_halt = self.rollout.halt.reason.as_ref() == Some(why);
         if follows_from_exit(self.rollout, why)
             && !is_own_halt
-            && !verdict(why.code).fails_clients()
+            && !code_policy(why.code).fails_clients()
         {
             return None;
         }
 
-        let check = verdict(why.code).check()?;
+        let check = code_policy(why.code).check()?;
         let finding = gates::evaluate_gates([check], input).pop()?;
         if self.rollout.has_failed_start() && is_own_halt {
             // Only the host agent sees a failed start, so no check can clear this cause. Checks can
@@ -107,7 +107,7 @@ impl RolloutDecider<'_> {
         let mut findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], input);
         findings.retain(|it| matches!(it.decision, CheckDecision::Block { .. }));
         let mut causes = gates::failures(&findings);
-        causes.retain(|why| verdict(why.code).fails_clients());
+        causes.retain(|why| code_policy(why.code).fails_clients());
 
         // Skip the other checks after a failed start: they cannot pass before the host is up.
         let halt = rollout.pending_failure().filter(|_| !rollout.has_failed_start());
@@ -121,7 +121,7 @@ impl RolloutDecider<'_> {
         let is_node_down = reasons.iter().any(|why| why.code == Code::NodeDown)
             || (halt.code == Code::NodeDown && self.may_still_recover());
         causes.extend(reasons.into_iter().filter(|why| {
-            verdict(why.code).is_pending_at_halt()
+            code_policy(why.code).is_pending_at_halt()
                 && !follows_from_exit(rollout, why)
                 && (!is_node_down || why.code == Code::NodeDown || is_node_symptom(rollout, why))
         }));

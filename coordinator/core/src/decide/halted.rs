@@ -9,13 +9,13 @@ use grayfin_types::{
 use crate::{
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
-    state::{HostRun, Rollout, verdicts::verdict},
+    state::{HostRun, Rollout, code_policy::code_policy},
 };
 
 /// Whether the chunks are scanned during a halt: while nodes fail, so that a lost last copy is
 /// seen, and while the chunks are a cause.
 pub(super) fn needs_chunks(rollout: &Rollout) -> bool {
-    let mut checks = rollout.halt.causes.iter().filter_map(|it| verdict(it.code).check());
+    let mut checks = rollout.halt.causes.iter().filter_map(|it| code_policy(it.code).check());
     rollout.is_halted_by_probes()
         || !rollout.exits.is_empty()
         || rollout.hosts.iter().any(HostRun::may_be_down)
@@ -42,10 +42,10 @@ impl RolloutDecider<'_> {
         let mut findings = gates::evaluate_gates([Gate::Serves, Gate::AcceptsWrites], &input);
         findings.retain(|it| matches!(it.decision, CheckDecision::Block { .. }));
         for why in
-            gates::failures(&findings).into_iter().filter(|it| verdict(it.code).fails_clients())
+            gates::failures(&findings).into_iter().filter(|it| code_policy(it.code).fails_clients())
         {
             let is_listed = self.waiting.iter().any(|it| {
-                verdict(it.code).fails_clients() && it.subject_key() == why.subject_key()
+                code_policy(it.code).fails_clients() && it.subject_key() == why.subject_key()
             });
             if !is_listed {
                 self.wait(self.with_halt_remedy(&why));

@@ -15,7 +15,7 @@ use crate::{
     advice::{data_loss, operator_actions::is_busy},
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase, evidence::writes, new_version::serving},
-    state::{commands::Cmd, verdicts::verdict},
+    state::{code_policy::code_policy, commands::Cmd},
 };
 
 impl RolloutDecider<'_> {
@@ -89,7 +89,7 @@ impl RolloutDecider<'_> {
         let blocking =
             failed.find(|finding| matches!(finding.decision, CheckDecision::Block { .. }))?;
         let why = blocking.decision.reasons().first()?;
-        if verdict(why.code).fails_clients() {
+        if code_policy(why.code).fails_clients() {
             return Some(self.with_halt_remedy(why));
         }
         Some(Reason { remedy: halt_remedy(&self.rollout.cluster), ..why.clone() })
@@ -109,7 +109,7 @@ impl RolloutDecider<'_> {
         let input = self.gate_input(GatePhase::Grant, None);
         let findings = gates::evaluate_gates(Gate::PROBES.into_iter().chain([Gate::Feeds]), &input);
         let is_shown =
-            |why: &Reason| verdict(why.code).is_probe_result || why.code == Code::FeedStopped;
+            |why: &Reason| code_policy(why.code).is_probe_result || why.code == Code::FeedStopped;
         self.waiting.extend(gates::failures(&findings).into_iter().filter(is_shown));
         self.waiting.extend(gates::failures::repair::hung_upgraded_nodes(&input));
     }
@@ -183,7 +183,7 @@ impl RolloutDecider<'_> {
             if let Cmd::SkipDone { host, .. } = command {
                 self.rollout.plan.soak_first.contains(host)
             } else if let Cmd::Waiting { reasons, .. } = command {
-                reasons.iter().any(|why| verdict(why.code).is_probe_result)
+                reasons.iter().any(|why| code_policy(why.code).is_probe_result)
             } else {
                 matches!(command, Cmd::Close { .. } | Cmd::Halt { .. })
             }

@@ -21,8 +21,8 @@ use crate::{
     gates::{self, GateInput, GatePhase},
     state::{
         HostLock, LockStage, Rollout, State,
+        code_policy::code_policy,
         commands::{Cmd, PermitDecision},
-        verdicts::verdict,
     },
     view::View,
 };
@@ -105,7 +105,7 @@ fn is_transient(view: &View, cluster: &ClusterId, reason: &Reason) -> bool {
         let are_windows_known = view.fleet.openings.contains_key(cluster);
         return !are_windows_known;
     }
-    verdict(reason.code).clears_in_seconds
+    code_policy(reason.code).clears_in_seconds
 }
 
 /// Why the rollout's state allows no stop; `None` if it allows one.

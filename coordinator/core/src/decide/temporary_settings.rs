@@ -21,8 +21,8 @@ use crate::{
     },
     decide::RolloutDecider,
     state::{
-        HostLock, HostRun, LockStage, Rollout, State, commands::Cmd, deadlines::WaitClass,
-        verdicts::verdict,
+        HostLock, HostRun, LockStage, Rollout, State, code_policy::code_policy, commands::Cmd,
+        deadlines::WaitClass,
     },
     view::View,
 };
@@ -38,7 +38,7 @@ impl RolloutDecider<'_> {
             .iter()
             .any(|it| it.is_same_setting(TemporarySetting::SuspendedRecovery));
         let awaits_recovery =
-            |reason: &Reason| verdict(reason.code).wait_class == WaitClass::Recovery;
+            |reason: &Reason| code_policy(reason.code).wait_class == WaitClass::Recovery;
         requested.lock == Some(token) && is_suspended && blockers.iter().any(awaits_recovery)
     }
 

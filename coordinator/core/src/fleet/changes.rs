@@ -18,13 +18,13 @@ use crate::{
     state::{
         AppliedSettings, FLEET_ROLLOUTS_KEPT, FREEZES_MAX, FleetRollout, FleetRolloutMember,
         FleetRolloutStage, HostRun, MarketCalendar, VersionFailure,
+        code_policy::code_policy,
         commands::{Control, ControlAction, Response, wrong_state},
         fleet::{
             CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd, FleetRolloutAction,
             FleetRolloutSpec,
         },
         rollout::RolloutStart,
-        verdicts::verdict,
     },
 };
 
@@ -699,7 +699,7 @@ impl Applier<'_> {
         if has_failed
             && !is_version_blameless
             && let Some(reason) = reason
-            && verdict(reason.code).stops_fleet_rollout(has_started_new)
+            && code_policy(reason.code).stops_fleet_rollout(has_started_new)
         {
             record_version_failure(fleet_rollout, &cluster, &reason);
         }

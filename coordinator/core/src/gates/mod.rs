@@ -323,26 +323,26 @@ pub fn evaluate_before_host(
 }
 
 /// A check's result. An error is a missing fact, or the check's only finding; either makes it wait.
-type GateResult = Result<GateVerdict, Reason>;
+type GateResult = Result<Findings, Reason>;
 
 /// Runs a check on every host of the input. Missing facts of a host become a wait.
 fn check_each_host(
     input: &GateInput<'_>,
-    mut check: impl FnMut(&HostId, &HostFacts, &mut GateVerdict) -> Result<(), Reason>,
-) -> GateVerdict {
-    let mut verdict = GateVerdict::default();
+    mut check: impl FnMut(&HostId, &HostFacts, &mut Findings) -> Result<(), Reason>,
+) -> Findings {
+    let mut findings = Findings::default();
     for host in input.hosts {
-        let result = input.host_facts(host).and_then(|facts| check(host, facts, &mut verdict));
+        let result = input.host_facts(host).and_then(|facts| check(host, facts, &mut findings));
         if let Err(why) = result {
-            verdict.wait(why);
+            findings.wait(why);
         }
     }
-    verdict
+    findings
 }
 
 /// The reasons to wait or block that a check has collected.
 #[derive(Debug, Default)]
-pub(crate) struct GateVerdict {
+pub(crate) struct Findings {
     waits: Vec<Reason>,
     blocks: Vec<Reason>,
     /// The number of similar reasons that were only counted.
@@ -378,7 +378,7 @@ impl Note {
     }
 }
 
-impl GateVerdict {
+impl Findings {
     /// The verdict of a check that has nothing to judge by. It holds nothing back.
     fn unjudged(why: &str) -> Self {
         Self { note: Some(Note::not_judged(why)), ..Self::default() }

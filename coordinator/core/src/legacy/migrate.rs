@@ -20,7 +20,7 @@ use crate::{
     state::StagingProgress,
     state::{
         DesiredTemporarySettings, Failure, Halt, HostRun, Rollout, State, UpgradeRecord,
-        read_back::ReadBackPurpose, verdicts::verdict,
+        code_policy::code_policy, read_back::ReadBackPurpose,
     },
 };
 
@@ -92,7 +92,7 @@ pub fn migrate(mut stored: Value) -> serde_json::Result<State> {
         adopt_halt(rollout, halt);
         adopt_loss(rollout);
         // Up to format 15, alarms were among the waits.
-        rollout.waiting.retain(|why| !verdict(why.code).is_alarm);
+        rollout.waiting.retain(|why| !code_policy(why.code).is_alarm);
         parse_remedies(rollout);
         rollout.hosts.iter_mut().for_each(parse_finding);
     }
@@ -230,7 +230,7 @@ fn parse_finding(run: &mut HostRun) {
 fn former_causes(rollout: &Rollout, later: Option<Reason>, waits: Vec<Reason>) -> Vec<Reason> {
     let first =
         rollout.pending_failure().filter(|it| later.as_ref().is_none_or(|why| why.code != it.code));
-    let failing = rollout.waiting.iter().filter(|why| verdict(why.code).fails_clients());
+    let failing = rollout.waiting.iter().filter(|why| code_policy(why.code).fails_clients());
     first.cloned().into_iter().chain(later).chain(waits).chain(failing.cloned()).collect()
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{
     State,
-    verdicts::{Cause, verdict},
+    code_policy::{Cause, code_policy},
 };
 
 /// Far more failed versions than a cluster ever sees; it bounds what a host agent's reports can
@@ -67,7 +67,7 @@ pub enum FailureCause {
 
 impl FailureCause {
     pub(crate) const fn of(code: Code) -> Self {
-        match verdict(code).cause {
+        match code_policy(code).cause {
             Cause::Node => Self::Node,
             Cause::Unknown | Cause::Site | Cause::Own | Cause::Wait => Self::Unknown,
         }

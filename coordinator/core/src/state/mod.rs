@@ -4,6 +4,7 @@
 //! [`crate::apply()`] changes it.
 
 pub mod alarms;
+pub mod code_policy;
 pub mod commands;
 pub mod deadlines;
 mod failures;
@@ -19,7 +20,6 @@ pub mod read_back;
 pub mod rollout;
 mod shared_map;
 pub(crate) mod upgrades;
-pub mod verdicts;
 pub mod workload;
 
 use std::{

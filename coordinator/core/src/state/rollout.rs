@@ -22,10 +22,10 @@ use crate::{
     state::read_back::ReadBackPurpose,
     state::{
         OrderBody,
+        code_policy::code_policy,
         deadlines::{Milestone, WaitClass, WaitClocks},
         host_run::{HostRun, StagingProgress},
         outages::NodeOutage,
-        verdicts::verdict,
         workload::{HostWorkload, PendingLosses},
     },
 };
@@ -281,7 +281,7 @@ impl Rollout {
 
     /// Whether it has halted because an upgraded node fails queries or writes.
     pub(crate) fn is_halted_by_probes(&self) -> bool {
-        let is_probe = |why: &Reason| verdict(why.code).fails_clients();
+        let is_probe = |why: &Reason| code_policy(why.code).fails_clients();
         self.state == RolloutState::Halted && self.halt.reason.as_ref().is_some_and(is_probe)
     }
 
@@ -354,7 +354,8 @@ impl Rollout {
     pub(crate) fn pending_failure(&self) -> Option<&Reason> {
         let is_before_start =
             |run: &HostRun| run.phase() != HostPhase::Granting && !run.has_started_target();
-        let why = self.halt.reason.as_ref().filter(|why| verdict(why.code).is_pending_at_halt())?;
+        let why =
+            self.halt.reason.as_ref().filter(|why| code_policy(why.code).is_pending_at_halt())?;
         let is_pending = self.state == RolloutState::Halted
             && self.records_failures()
             && self.all_staged()

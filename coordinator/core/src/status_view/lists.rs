@@ -25,7 +25,7 @@ use crate::{
     forecast::Forecast,
     gates::{Gate, cluster::open_locks::unknown_lock, software::same_software::describe_drift},
     health,
-    state::{HostRun, LockStage, Registration, Rollout, verdicts::verdict},
+    state::{HostRun, LockStage, Registration, Rollout, code_policy::code_policy},
     status_view::{self, hosts::explain, join_alike},
     view::{
         cluster::{Topology, join_remedy},
@@ -565,7 +565,7 @@ fn preflight_outcome(response: &PlanResponse, checks: &[Check]) -> (PreflightOut
     let verb = if waits == 1 { "waits" } else { "wait" };
     let not_overridden = response.findings.iter().filter(|it| it.overridden.is_none());
     let mut reasons = not_overridden.flat_map(|it| it.decision.reasons());
-    let text = if reasons.all(|why| verdict(why.code).is_transient) {
+    let text = if reasons.all(|why| code_policy(why.code).is_transient) {
         format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"))
     } else {
         format!("Not yet: {} {verb}, and may need your help", pluralize(waits, "check"))

@@ -35,7 +35,7 @@ use crate::{
     forecast::Forecast,
     gates::{self, Gate, GateInput, GatePhase},
     health,
-    state::{CanaryPhase, HostRun, Rollout, State, verdicts::verdict},
+    state::{CanaryPhase, HostRun, Rollout, State, code_policy::code_policy},
     view::View,
 };
 
@@ -74,7 +74,7 @@ pub fn build(
     let Some((view, now_ms)) = live else { return situation };
     let leaders_view = LeadersView { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
-    reasons.sort_by_key(|why| !verdict(why.code).is_alarm);
+    reasons.sort_by_key(|why| !code_policy(why.code).is_alarm);
     hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
     situation.waits = group_waits(
         &reasons,
@@ -132,7 +132,7 @@ fn add_elapsed_time(leaders_view: &LeadersView<'_>, situation: &mut StatusView) 
 fn is_end_predictable(rollout: &Rollout, situation: &StatusView) -> bool {
     matches!(situation.rollout_health, RolloutHealth::Working | RolloutHealth::Waiting)
         && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
-        && !situation.waits.iter().any(|wait| verdict(wait.code).is_postponement)
+        && !situation.waits.iter().any(|wait| code_policy(wait.code).is_postponement)
 }
 
 /// Builds the view from a status alone. `wall_ms` is the current time.
@@ -387,7 +387,7 @@ impl LeadersView<'_> {
     /// Unlike the time of the last change of its reasons, this does not start again.
     fn longest_wait_ms(&self) -> Option<u64> {
         let clocks = &self.view.wait_timers.get(&self.rollout.id)?.clocks;
-        let classes = self.rollout.waiting.iter().map(|why| verdict(why.code).wait_class);
+        let classes = self.rollout.waiting.iter().map(|why| code_policy(why.code).wait_class);
         classes.filter_map(|class| clocks.elapsed_ms.get(&class).copied()).max()
     }
 
@@ -483,7 +483,7 @@ fn group_waits(
     // Each node that has gone down has its own start command, and each alarm its own evidence.
     let shares_line = |reason: &Reason, other: &Reason| {
         reason.code == other.code
-            && (!verdict(reason.code).is_alarm || reason.remedy == other.remedy)
+            && (!code_policy(reason.code).is_alarm || reason.remedy == other.remedy)
             && (reason.code != Code::PossibleOutage || reason.evidence == other.evidence)
     };
 
@@ -621,7 +621,7 @@ pub(super) fn vouch_actions(
 
 fn is_version_suspect(rollout: &Rollout) -> bool {
     let is_verdict =
-        |why: &Reason| verdict(why.code).is_probe_result && !spares_version(rollout, why);
+        |why: &Reason| code_policy(why.code).is_probe_result && !spares_version(rollout, why);
     rollout.plan.kind().replaces_software() && rollout.halt.reason.as_ref().is_some_and(is_verdict)
 }
 

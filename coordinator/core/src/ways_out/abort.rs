@@ -19,13 +19,13 @@ use crate::{
         },
     },
     apply::assume,
-    state::{HostRun, Rollout, State, verdicts::verdict},
+    state::{HostRun, Rollout, State, code_policy::code_policy},
     view::{HostView, View},
 };
 
 /// Whether an operator has to choose how a rollout continues, and nothing must be done before.
 pub(super) fn is_decision_due(state: &State, rollout: &Rollout) -> bool {
-    let is_suspect = |code: Code| verdict(code).offers_rollback || code == Code::NodeHung;
+    let is_suspect = |code: Code| code_policy(code).offers_rollback || code == Code::NodeHung;
     let is_stuck = rollout.state == RolloutState::Halted
         || rollout.state != RolloutState::Aborting
             && (rollout.is_overdue() || rollout.waiting.iter().any(|why| is_suspect(why.code)));

@@ -12,7 +12,7 @@ use grayfin_types::{
 use crate::{
     advice::{failures::shares_machine, left_down::acknowledgement_blocker},
     gates::{Gate, failures::is_acknowledged},
-    state::{CheckVerdict, Failure, Rollout, verdicts::verdict},
+    state::{CheckVerdict, Failure, Rollout, code_policy::code_policy},
     ways_out::situation::Situation,
 };
 
@@ -21,7 +21,7 @@ impl Situation<'_> {
     fn is_still_failing(&self, failure: &Failure) -> bool {
         // Without a rollout, only the process checks can be judged again. Other causes still count.
         let process_checks = [Gate::NodesUp, Gate::StaysUp, Gate::Versions].map(Some);
-        let is_standing = |why: &Reason| !process_checks.contains(&verdict(why.code).check());
+        let is_standing = |why: &Reason| !process_checks.contains(&code_policy(why.code).check());
         let host_entries = self.host_entries().filter(|it| it.host == failure.host);
         let mut causes = host_entries.chain([failure]).flat_map(|it| self.standing_causes(it));
         let rollout = self.state.rollouts.get(&failure.rollout);

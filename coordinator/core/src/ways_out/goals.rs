@@ -31,7 +31,7 @@ use crate::{
         failures::{clearing_checks, provable_entries},
         is_target,
     },
-    state::{Failure, HostRun, Rollout, describe_entries, verdicts::verdict},
+    state::{Failure, HostRun, Rollout, code_policy::code_policy, describe_entries},
     ways_out::{
         abort::{Ending, abort_blocker},
         situation::Situation,
@@ -156,7 +156,8 @@ impl Situation<'_> {
                 .for_each(|why| add_cause(&mut causes, why));
         }
 
-        let checks = causes.into_iter().filter_map(|why| Some((verdict(why.code).check()?, why)));
+        let checks =
+            causes.into_iter().filter_map(|why| Some((code_policy(why.code).check()?, why)));
         checks.filter(|(check, _)| Gate::PROBES.contains(check)).collect()
     }
 
@@ -263,7 +264,7 @@ impl Situation<'_> {
             "accept the loss of what is still gone or silent, and continue".to_owned()
         } else if self.is_version_suspect() {
             "retry, only if the version is not at fault".to_owned()
-        } else if causes.iter().any(|it| verdict(it.code).is_obstructed_start()) {
+        } else if causes.iter().any(|it| code_policy(it.code).is_obstructed_start()) {
             "retry, once you have removed the cause on the host".to_owned()
         } else if let Some(Reason { subject, .. }) =
             causes.iter().find(|it| rollout.is_old_node_down(it))
@@ -576,7 +577,7 @@ impl Situation<'_> {
                             self.failed_step().and_then(HostRun::sequence),
                             Some(SequenceState::Failed { step, code, .. })
                                 if !is_failed_start(*step, *code)
-                                    && verdict(*code).check() != Some(Gate::MemoryLoss)
+                                    && code_policy(*code).check() != Some(Gate::MemoryLoss)
                                     && !matches!(code, Code::RowsInMemory | Code::JobsOverlap)
             )
     }

@@ -12,7 +12,7 @@ use grayfin_types::{
 use crate::{
     advice::{remaining::requested_rollout, rollback, temporary_settings::is_up},
     gates::{failures::is_acknowledged, host_version},
-    state::{FailedHost, Failure, FailureCause, Rollout, State, verdicts::verdict},
+    state::{FailedHost, Failure, FailureCause, Rollout, State, code_policy::code_policy},
     ways_out::{judge::Judge, rollouts_of},
 };
 
@@ -119,7 +119,7 @@ impl<'a> Situation<'a> {
         let rollout = self.state.rollouts.get(&failure.rollout);
         let mut causes = rollout.map(|it| it.halt.causes.clone()).unwrap_or_default();
         // An entry from format 15 has lost its node and its own rollout.
-        if verdict(failure.code).fails_clients() && failure.node.is_none() {
+        if code_policy(failure.code).fails_clients() && failure.node.is_none() {
             causes.push(Reason::new(failure.code, failure.host.as_str(), &failure.evidence, ""));
         }
         causes
@@ -172,7 +172,7 @@ impl<'a> Situation<'a> {
             && self.is_running(&failure.host);
 
         failure.spares_host
-            || verdict(failure.code).is_obstructed_start()
+            || code_policy(failure.code).is_obstructed_start()
             || is_clean_exit(failure)
             || follows_clean_exit
             || has_started_since

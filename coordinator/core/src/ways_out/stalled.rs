@@ -5,7 +5,7 @@ use grayfin_types::{Code, reason::Reason};
 
 use crate::{
     gates::{Gate, GateInput, GatePhase},
-    state::{Rollout, State, verdicts::verdict},
+    state::{Rollout, State, code_policy::code_policy},
     view::View,
 };
 
@@ -28,10 +28,10 @@ pub(super) fn stalled_checks(
     let failed_hosts = || state.failed_hosts(&last.cluster);
     let overdue = active.into_iter().flat_map(|it| &it.waiting);
     let overdue = overdue
-        .filter(|why| active.is_some_and(|it| it.is_overdue_for(verdict(why.code).wait_class)));
+        .filter(|why| active.is_some_and(|it| it.is_overdue_for(code_policy(why.code).wait_class)));
     let codes =
         failed_hosts().flat_map(|it| it.codes.iter().copied()).chain(overdue.map(|why| why.code));
-    let failed_checks = Vec::from_iter(codes.filter_map(|code| verdict(code).check()));
+    let failed_checks = Vec::from_iter(codes.filter_map(|code| code_policy(code).check()));
 
     let hosts = Vec::from_iter(failed_hosts().map(|it| it.failure.host.clone()));
     let input = GateInput::for_rollout(state, view, last, GatePhase::Grant, None, now_ms);
@@ -46,7 +46,7 @@ pub(super) fn stalled_checks(
     let still_waits = |check: &Gate| {
         let decision = check.evaluate(&input);
         let why =
-            decision.reasons().iter().find(|why| verdict(why.code).check() == Some(*check))?;
+            decision.reasons().iter().find(|why| code_policy(why.code).check() == Some(*check))?;
         Some((*check, Reason { remedy: remedy(why.code).into(), ..why.clone() }))
     };
     groups.flatten().filter_map(still_waits).collect()

@@ -4,7 +4,7 @@
 //! It grows beyond that rather than hide an emergency, what clients experience, or a choice that
 //! `repair` lacks.
 
-use grayfin_coordinator_core::state::verdicts::verdict;
+use grayfin_coordinator_core::state::code_policy::code_policy;
 use grayfin_types::{
     Code, RolloutId,
     reason::Responsible,
@@ -170,7 +170,7 @@ fn select_causes(causes: &[(Wait, String)], others_max: usize) -> Vec<(&Wait, &S
     let mut visible = Vec::new();
     let mut free_slots = others_max;
     for (wait, cause) in causes {
-        if verdict(wait.code).is_alarm {
+        if code_policy(wait.code).is_alarm {
             visible.push((wait, cause));
         } else if free_slots > 0 {
             free_slots -= 1;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_coordinator_core::state::verdicts::{Cause, verdict};
+use grayfin_coordinator_core::state::code_policy::{Cause, code_policy};
 use grayfin_types::{
     CanaryState, Code, HostId, NodeAlias, Seq,
     events::{Event, EventBody},
@@ -299,10 +299,8 @@ const fn is_milestone(report: &Report) -> bool {
 
 /// Whether no healthy rollout waits for this.
 fn is_warning(why: &Reason) -> bool {
-    let verdict = verdict(why.code);
-    matches!(verdict.cause, Cause::Node | Cause::Site)
-        || verdict.offers_rollback
-        || verdict.is_alarm
+    let policy = code_policy(why.code);
+    matches!(policy.cause, Cause::Node | Cause::Site) || policy.offers_rollback || policy.is_alarm
 }
 
 /// How many of the canary and its engines cannot write.

@@ -1,6 +1,6 @@
 //! The texts of the short log. Routine details are left to `--verbose`; all else stays whole.
 
-use grayfin_coordinator_core::{state::verdicts::verdict, status_view::describe_waits};
+use grayfin_coordinator_core::{state::code_policy::code_policy, status_view::describe_waits};
 use grayfin_types::{
     Code,
     events::{Event, EventBody},
@@ -70,7 +70,7 @@ pub(super) fn fit_waits(waits: &[Wait], to_line: impl Fn(&str) -> String) -> Str
     let mut parts = Vec::from_iter(waits.iter().map(describe));
     for shorten in [with_title, code_alone] {
         for (index, wait) in waits.iter().enumerate().rev() {
-            if verdict(wait.code).is_routine
+            if code_policy(wait.code).is_routine
                 && join(&parts).width() > TEXT_COLUMNS
                 && let Some(part) = parts.get_mut(index)
             {

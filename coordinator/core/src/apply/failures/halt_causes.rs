@@ -7,14 +7,14 @@ use crate::{
     apply::Applier,
     state::{
         Rollout,
+        code_policy::{Cause, Recording, code_policy},
         commands::Response,
-        verdicts::{Cause, Recording, verdict},
     },
 };
 
 /// Adds a cause, unless it is known. Chunks come and go, so the first stands for all.
 pub(crate) fn add_cause(causes: &mut Vec<Reason>, why: Reason) {
-    let is_per_node = verdict(why.code).cause == Cause::Node || why.code == Code::NodeDown;
+    let is_per_node = code_policy(why.code).cause == Cause::Node || why.code == Code::NodeDown;
     let is_same = |cause: &Reason| {
         cause.code == why.code && (!is_per_node || cause.subject_key() == why.subject_key())
     };
@@ -25,14 +25,14 @@ pub(crate) fn add_cause(causes: &mut Vec<Reason>, why: Reason) {
 
 /// Whether a running node shows it, so that it counts without a halt of its own.
 pub(crate) fn is_node_symptom(rollout: &Rollout, why: &Reason) -> bool {
-    let verdict = verdict(why.code);
+    let policy = code_policy(why.code);
     !follows_from_exit(rollout, why)
-        && (verdict.fails_clients() || verdict.is_recorded(Recording::AtAbort))
+        && (policy.fails_clients() || policy.is_recorded(Recording::AtAbort))
 }
 
 /// A node stops answering while it exits, and the exit is recorded by itself.
 pub(crate) fn follows_from_exit(rollout: &Rollout, why: &Reason) -> bool {
-    let is_silence = verdict(why.code).fails_clients()
+    let is_silence = code_policy(why.code).fails_clients()
         || matches!(why.code, Code::NodeHung | Code::VersionNotReached);
     is_silence && rollout.exits.keys().any(|node| why.is_about(node))
 }
@@ -107,7 +107,7 @@ impl Applier<'_> {
         rollout.halt.causes.clone_from(&causes);
         if is_given_up {
             causes.iter().for_each(|why| self.record_standing(id, why));
-            self.record_waits(id, |code| verdict(code).fails_clients());
+            self.record_waits(id, |code| code_policy(code).fails_clients());
         }
     }
 }

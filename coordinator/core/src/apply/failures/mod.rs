@@ -1,4 +1,4 @@
-//! Failed hosts and failed versions (S7). [`crate::state::verdicts`] says what fails them.
+//! Failed hosts and failed versions (S7). [`crate::state::code_policy`] says what fails them.
 //!
 //! A failure is recorded with its verdict, and no command on the rollout erases it. It ends only
 //! when its own check passes in a soak, or when an operator clears it.

@@ -1,4 +1,4 @@
-//! Records failures at the moments that [`crate::state::verdicts`] names.
+//! Records failures at the moments that [`crate::state::code_policy`] names.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use crate::{
     apply::Applier,
     state::{
         FailedHost, Failure, FailureCause, HostRun, Rollout, State, VERSIONS_MAX,
+        code_policy::{Cause, Recording, code_policy},
         gate::Gate,
-        verdicts::{Cause, Recording, verdict},
     },
 };
 
@@ -27,7 +27,7 @@ enum Circumstance {
 }
 
 pub(crate) fn is_failed_start(step: Step, code: Code) -> bool {
-    step.is_past_first_start() && verdict(code).is_recorded(Recording::AtFailedStart)
+    step.is_past_first_start() && code_policy(code).is_recorded(Recording::AtFailedStart)
 }
 
 /// Finds the host and node that a verdict is about. The site check names neither, so it counts
@@ -97,9 +97,9 @@ fn add_entry(entries: &mut Vec<Failure>, failure: &Failure) {
 impl Applier<'_> {
     /// Records what has halted a rollout. Other nodes that fail their probes are among its waits.
     pub(crate) fn record_halt_failures(&mut self, id: &RolloutId, why: &Reason) {
-        if verdict(why.code).is_recorded(Recording::AtHalt) {
+        if code_policy(why.code).is_recorded(Recording::AtHalt) {
             self.record_verdict(id, why);
-            self.record_waits(id, |code| verdict(code).fails_clients());
+            self.record_waits(id, |code| code_policy(code).fails_clients());
         }
     }
 
@@ -188,7 +188,7 @@ impl Applier<'_> {
         | SequenceState::Undone { step, code, message, .. } = sequence
             && is_failed_start(*step, *code)
         {
-            if !verdict(*code).is_obstructed_start()
+            if !code_policy(*code).is_obstructed_start()
                 && self.state.rollouts.get(id).is_some_and(|it| it.plan.kind().is_rollback())
                 && let Some(run) = self.run_mut(id, host)
             {
@@ -220,7 +220,7 @@ impl Applier<'_> {
         let Some(registration) = self.state.hosts.get(host) else { return };
         // A dead host needs no repair, but its nodes' failures still count against the version.
         let is_dead = registration.declared_dead.is_some();
-        if is_dead && verdict(why.code).cause != Cause::Node {
+        if is_dead && code_policy(why.code).cause != Cause::Node {
             return;
         }
 
@@ -255,7 +255,8 @@ impl Applier<'_> {
         let nodes: Vec<NodeAlias> = unstarted.map(|it| it.alias.clone()).chain(node).collect();
 
         // If in-memory objects were lost, record those that should have survived the restart.
-        let lacks_memory = verdict(why.code).failure.is_some_and(|it| it.check == Gate::MemoryLoss);
+        let lacks_memory =
+            code_policy(why.code).failure.is_some_and(|it| it.check == Gate::MemoryLoss);
         let mut memory =
             if lacks_memory { objects_meant_to_survive(rollout, host) } else { Vec::new() };
 

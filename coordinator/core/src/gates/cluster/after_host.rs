@@ -14,7 +14,7 @@ use grayfin_types::{
 
 use crate::{
     advice::temporary_settings::{CANCEL, copies_elsewhere},
-    gates::{GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
+    gates::{Findings, GateInput, GatePhase, GateResult, check_each_host},
 };
 
 /// Whether a version matches the target in numbers and variant.
@@ -55,14 +55,14 @@ pub(in crate::gates) fn controllers_caught_up(input: &GateInput<'_>) -> GateResu
     let needed_ms = settled_after_ms(input)?;
     let exempt = exempt_from_catching_up(input)?;
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for alias in controllers.difference(&exempt) {
         if let Some(evidence) = vote_problem(input, alias, leader, needed_ms) {
-            verdict.wait(not_caught_up(alias, evidence));
+            findings.wait(not_caught_up(alias, evidence));
         }
     }
-    check_start_markers(input, &exempt, &mut verdict);
-    Ok(verdict)
+    check_start_markers(input, &exempt, &mut findings);
+    Ok(findings)
 }
 
 fn not_caught_up(alias: &NodeAlias, evidence: String) -> Reason {
@@ -121,7 +121,7 @@ fn vote_problem(
 fn check_start_markers(
     input: &GateInput<'_>,
     exempt: &BTreeSet<NodeAlias>,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     for registration in input.state.hosts_of(input.cluster) {
         let Some(observed) = input.view.facts(&registration.host, input.cluster) else { continue };
@@ -132,11 +132,11 @@ fn check_start_markers(
         for node in unready.filter(|node| !exempt.contains(&node.spec.alias)) {
             match &node.start_marker {
                 Some(Observed::Known(true)) | None => {}
-                Some(Observed::Known(false)) => verdict.wait(not_caught_up(
+                Some(Observed::Known(false)) => findings.wait(not_caught_up(
                     &node.spec.alias,
                     "its log does not say yet that its start is complete".to_owned(),
                 )),
-                Some(Observed::Unknown(why)) => verdict.wait(not_caught_up(
+                Some(Observed::Unknown(why)) => findings.wait(not_caught_up(
                     &node.spec.alias,
                     format!(
                         "its log, which says whether its start is complete, cannot be read: {why}"
@@ -152,10 +152,10 @@ fn check_start_markers(
 /// enough apart. If there are very many, only some are inspected.
 pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     if input.has_failed_replicas() {
-        return Ok(GateVerdict::excused());
+        return Ok(Findings::excused());
     }
     let chunks = input.chunks()?;
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     let remedy = Remedy::automatic("it ends automatically")
         .then("getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is");
 
@@ -163,7 +163,7 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
         chunks.unsettled.iter().filter(|c| c.state == ChunkState::Recovering).collect();
     for chunk in &recovering {
         let evidence = format!("chunk {} is RECOVERING at version {}", chunk.id, chunk.version);
-        verdict.wait(Reason::new(
+        findings.wait(Reason::new(
             Code::ChunksRecovering,
             chunk.path.clone(),
             evidence,
@@ -176,13 +176,13 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
             chunks.chunk_groups().filter(|(state, ..)| **state == ChunkState::Recovering)
         {
             let evidence = format!("{count} chunk(s) like this one are RECOVERING");
-            verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, remedy.clone()));
+            findings.wait(Reason::new(Code::ChunksRecovering, example, evidence, remedy.clone()));
         }
     }
 
     let stuck = input.view.clusters.get(input.cluster).map_or(&[][..], |c| &c.stuck);
     for chunk in chunks.unsettled.iter().filter(|c| stuck.contains(&c.id)) {
-        verdict.wait(Reason::new(
+        findings.wait(Reason::new(
             Code::ChunksRecovering,
             chunk.path.clone(),
             format!(
@@ -198,26 +198,26 @@ pub(in crate::gates) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     for (state, _, example) in chunks.chunk_groups() {
         if matches!(state, ChunkState::Other(_)) {
             let evidence = format!("its state is `{state}`, which Grayfin does not know");
-            verdict.wait(Reason::new(Code::FactUnknown, example, evidence, remedy.clone()));
+            findings.wait(Reason::new(Code::FactUnknown, example, evidence, remedy.clone()));
         }
     }
 
     let placed = chunks.placed_count();
     if placed != chunks.total {
         let why = format!("{} chunks were counted, and the states of {placed}", chunks.total);
-        verdict.wait(input.unknown_fact("whether every chunk is settled", &why));
+        findings.wait(input.unknown_fact("whether every chunk is settled", &why));
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 pub(in crate::gates) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
     if input.has_failed_replicas() {
-        return Ok(GateVerdict::excused());
+        return Ok(Findings::excused());
     }
     let facts = input.cluster_facts()?;
     let tasks = *input.require_known(&facts.recovery_tasks, "the number of recovery tasks")?;
     if tasks == 0 {
-        return Ok(GateVerdict::default());
+        return Ok(Findings::default());
     }
 
     let finished_host = input.host().filter(|_| input.phase == GatePhase::After);
@@ -237,8 +237,8 @@ pub(in crate::gates) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
 
 /// Every node of the hosts reports the target version, according to its own host agent.
 pub(in crate::gates) fn versions(input: &GateInput<'_>) -> GateResult {
-    Ok(check_each_host(input, |host, facts, verdict| {
-        check_host_versions(input, host, facts, verdict)
+    Ok(check_each_host(input, |host, facts, findings| {
+        check_host_versions(input, host, facts, findings)
     }))
 }
 
@@ -247,7 +247,7 @@ fn check_host_versions(
     input: &GateInput<'_>,
     host: &HostId,
     facts: &HostFacts,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) -> Result<(), Reason> {
     let target = &input.target_of(host);
     let not_reached = |alias: &NodeAlias, evidence: String| {
@@ -269,7 +269,7 @@ fn check_host_versions(
 
     for alias in input.nodes_of(host)?.into_iter().filter(|it| !failed.contains(it)) {
         let Some(node) = facts.nodes.iter().find(|n| n.spec.alias == alias) else {
-            verdict.wait(not_reached(
+            findings.wait(not_reached(
                 &alias,
                 format!("the host agent of `{host}` does not see it any more"),
             ));
@@ -277,36 +277,36 @@ fn check_host_versions(
         };
 
         if !matches!(node.process, ProcessState::Running(_)) {
-            verdict.wait(not_reached(&alias, format!("it has {}", node.no_process_message())));
+            findings.wait(not_reached(&alias, format!("it has {}", node.no_process_message())));
         }
         match &node.version {
             Observed::Known(version) if is_target(version, target) => {}
             Observed::Known(version) => {
                 let evidence = format!("it answers with {version}, not {target}{late_suffix}");
-                verdict.wait(not_reached(&alias, evidence));
+                findings.wait(not_reached(&alias, evidence));
             }
             Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Version) => {}
             Observed::Unknown(why) => {
                 let unknown = not_reached(&alias, format!("its version is unknown: {why}"));
-                verdict.wait(input.offer_vouch(host, VouchedFact::Version, unknown));
+                findings.wait(input.offer_vouch(host, VouchedFact::Version, unknown));
             }
         }
 
         match &node.ready {
             Observed::Known(true) => {}
             Observed::Known(false) => {
-                verdict.wait(not_reached(&alias, "it is not ready yet".to_owned()));
+                findings.wait(not_reached(&alias, "it is not ready yet".to_owned()));
             }
             Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Readiness) => {}
             Observed::Unknown(why) => {
                 let unknown = not_reached(&alias, format!("whether it is ready is unknown: {why}"));
-                verdict.wait(input.offer_vouch(host, VouchedFact::Readiness, unknown));
+                findings.wait(input.offer_vouch(host, VouchedFact::Readiness, unknown));
             }
         }
     }
 
     if matches!(input.phase, GatePhase::After | GatePhase::End) && facts.nodes.is_empty() {
-        verdict.wait(GateInput::unknown_host_fact(host, "the list of its nodes", "it is empty"));
+        findings.wait(GateInput::unknown_host_fact(host, "the list of its nodes", "it is empty"));
     }
     Ok(())
 }

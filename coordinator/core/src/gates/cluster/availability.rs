@@ -12,23 +12,23 @@ use grayfin_types::{
     reason::{Observed, Reason},
 };
 
-use crate::gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict};
+use crate::gates::{Findings, Gate, GateInput, GatePhase, GateResult};
 
 pub(in crate::gates) fn leader_clear(input: &GateInput<'_>) -> GateResult {
-    input.leader().map(|_| GateVerdict::default())
+    input.leader().map(|_| Findings::default())
 }
 
 /// Returns the hosts that would go down, each with its nodes. A host whose nodes are unknown adds a
 /// wait to `verdict`.
 fn outage_hosts<'a>(
     input: &GateInput<'a>,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) -> Vec<(&'a HostId, BTreeSet<NodeAlias>)> {
     let mut hosts = Vec::new();
     for host in input.hosts_going_down() {
         match input.nodes_of(host) {
             Ok(host_nodes) => hosts.push((host, host_nodes)),
-            Err(why) => verdict.wait(why),
+            Err(why) => findings.wait(why),
         }
     }
     hosts
@@ -41,8 +41,8 @@ pub(in crate::gates) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
     let down: Vec<String> =
         controllers.iter().filter(|c| !alive.contains(*c)).map(|c| format!("`{c}`")).collect();
 
-    let mut verdict = GateVerdict::default();
-    for (host, host_nodes) in outage_hosts(input, &mut verdict) {
+    let mut findings = Findings::default();
+    for (host, host_nodes) in outage_hosts(input, &mut findings) {
         let margin =
             PlannedStop { up: &alive, stopping_nodes: &host_nodes }.controller_margin(&controllers);
         if margin.enough {
@@ -75,9 +75,9 @@ pub(in crate::gates) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
         };
 
         let why = Reason::new(Code::QuorumAtRisk, host.to_string(), evidence, remedy);
-        if is_structural { verdict.block(why) } else { verdict.block_at_start(input, why) }
+        if is_structural { findings.block(why) } else { findings.block_at_start(input, why) }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Every streaming and MVCC Raft group keeps a majority of its configured members.
@@ -86,8 +86,8 @@ pub(in crate::gates) fn raft_groups(input: &GateInput<'_>) -> GateResult {
         input.require_known(&input.cluster_facts()?.raft_groups, "the list of Raft groups")?;
     let alive = input.live_nodes()?;
 
-    let mut verdict = GateVerdict::default();
-    for (host, host_nodes) in outage_hosts(input, &mut verdict) {
+    let mut findings = Findings::default();
+    for (host, host_nodes) in outage_hosts(input, &mut findings) {
         for group in groups {
             let margin =
                 PlannedStop { up: &alive, stopping_nodes: &host_nodes }.raft_group_margin(group);
@@ -103,11 +103,11 @@ pub(in crate::gates) fn raft_groups(input: &GateInput<'_>) -> GateResult {
                     "start the members that are down, or move members to other hosts; this has no \
                      override",
                 );
-                verdict.block_at_start(input, why);
+                findings.block_at_start(input, why);
             }
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Every running member of a Raft group of data nodes has what its leader had when it was queried.
@@ -121,7 +121,7 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let host_nodes = input.host().map(|host| input.nodes_of(host)).transpose()?.unwrap_or_default();
     let leaving = &input.unstable_nodes() & &host_nodes;
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for progress in &facts.group_progress {
         let group =
             groups.iter().find(|group| (&group.kind, &group.id) == (&progress.kind, &progress.id));
@@ -139,7 +139,7 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
                           `--override groups-caught-up=REASON` does not wait: then writes to the \
                           group's tables can stop while a host is down",
             );
-            verdict.wait(Reason::new(Code::GroupBehind, name.clone(), evidence, remedy));
+            findings.wait(Reason::new(Code::GroupBehind, name.clone(), evidence, remedy));
         };
         if progress.leader == Observed::Known(None) {
             wait("it has no leader now".to_owned());
@@ -162,7 +162,7 @@ pub(in crate::gates) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
             });
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host on which
@@ -180,7 +180,7 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
         ));
     }
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     // A host under repair may hold a last copy, so it is exempt only if `nodes-up` is overridden.
     let may_lose_replicas = |(host, host_nodes): &(&HostId, BTreeSet<NodeAlias>)| {
         let exited = input.exited_nodes(host);
@@ -191,14 +191,14 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     };
 
     let (hosts, nodes): (Vec<&HostId>, Vec<BTreeSet<NodeAlias>>) =
-        outage_hosts(input, &mut verdict).into_iter().filter(may_lose_replicas).unzip();
+        outage_hosts(input, &mut findings).into_iter().filter(may_lose_replicas).unzip();
     let losses = chunks.replica_losses(|node| alive.contains(node), &nodes);
     for (host, loss) in hosts.into_iter().zip(losses) {
         let remedy = last_replica_remedy(input, host, &alive, &loss);
         for placement in loss.lost {
-            verdict.block_at_start(input, last_replica_reason(host, placement, &remedy));
+            findings.block_at_start(input, last_replica_reason(host, placement, &remedy));
         }
-        verdict.add_omitted(loss.more);
+        findings.add_omitted(loss.more);
 
         if let Some(group) = loss.unsure {
             let why = format!(
@@ -207,10 +207,10 @@ pub(in crate::gates) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
                  none",
                 group.chunks, group.example, group.addresses
             );
-            verdict.wait(input.unknown_fact("where some chunks are stored", &why));
+            findings.wait(input.unknown_fact("where some chunks are stored", &why));
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Whether an operator may stop the remaining nodes of a host whose data nodes have exited. Every
@@ -318,7 +318,7 @@ pub(in crate::gates) fn partition_capacity(input: &GateInput<'_>) -> GateResult 
         host.unwrap_or_else(|| node.spec.address.clone())
     };
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for host in input.hosts_going_down() {
         let host_nodes = input.nodes_of(host)?;
         let stop = PlannedStop { up: &alive, stopping_nodes: &host_nodes };
@@ -335,10 +335,10 @@ pub(in crate::gates) fn partition_capacity(input: &GateInput<'_>) -> GateResult 
                 "new partitions cannot be made meanwhile, and writes to existing ones may fail \
                  too: `--override partition-capacity=REASON` accepts that",
             );
-            verdict.block_at_start(input, why);
+            findings.block_at_start(input, why);
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// The release note by which a DolphinDB controller of a cluster with several keeps running after
@@ -369,16 +369,16 @@ fn controllers_ignoring_sigterm(facts: &HostFacts) -> impl Iterator<Item = (&Nod
 
 /// Names every controller that has to be killed, unless an operator allowed that.
 pub(in crate::gates) fn controllers_end(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     if input.policy.allow_kill {
-        return Ok(verdict);
+        return Ok(findings);
     }
     for host in input.hosts {
         // Without facts, `facts-fresh` holds the rollout back.
         for (alias, why) in
             input.host_facts(host).ok().into_iter().flat_map(controllers_ignoring_sigterm)
         {
-            verdict.block(Reason::new(
+            findings.block(Reason::new(
                 Code::StopFailed,
                 alias.to_string(),
                 why,
@@ -387,7 +387,7 @@ pub(in crate::gates) fn controllers_end(input: &GateInput<'_>) -> GateResult {
             ));
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// A host's controllers that an operator allowed to be killed, by overriding `controllers-end`.

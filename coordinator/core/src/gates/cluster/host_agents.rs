@@ -25,7 +25,7 @@ use crate::{
         turns,
     },
     gates::{
-        Gate, GateInput, GatePhase, GateResult, GateVerdict,
+        Findings, Gate, GateInput, GatePhase, GateResult,
         cluster::node_list::{config_equal, needed_edits},
         has_unavailable_chunks, last_copy_warning,
     },
@@ -34,16 +34,16 @@ use crate::{
 
 pub(in crate::gates) fn coordinator_state(input: &GateInput<'_>) -> GateResult {
     let blocks = Vec::from_iter(rewind_reason(input.state, input.view, input.cluster));
-    Ok(GateVerdict { blocks, ..GateVerdict::default() })
+    Ok(Findings { blocks, ..Findings::default() })
 }
 
 pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
-    let Some(active) = input.state.active_rollout(input.cluster) else { return Ok(verdict) };
+    let mut findings = Findings::default();
+    let Some(active) = input.state.active_rollout(input.cluster) else { return Ok(findings) };
 
     if active.plan.kind().is_turn() {
         for why in turns::taken_reasons(input.view, active, input.now_ms) {
-            verdict.wait(why);
+            findings.wait(why);
         }
     } else {
         let evidence = match active.plan.kind() {
@@ -60,7 +60,7 @@ pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
                 )
             }
         };
-        verdict.block(Reason::new(
+        findings.block(Reason::new(
             Code::ClusterBusy,
             input.cluster.to_string(),
             evidence,
@@ -71,11 +71,11 @@ pub(in crate::gates) fn cluster_free(input: &GateInput<'_>) -> GateResult {
             ),
         ));
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     let mut has_agents = false;
     for registration in input.state.hosts_of(input.cluster) {
         has_agents = true;
@@ -83,7 +83,7 @@ pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
         if let Some(why) =
             operator_actions::read_only_reason(input.state, input.cluster, host, Work::WithoutLock)
         {
-            verdict.block(why);
+            findings.block(why);
         } else if !input.view.is_connected(host) {
             let lost_ms = input.view.hosts.get(host).and_then(|h| h.lost_ms);
             let since = lost_ms.map_or_else(
@@ -96,13 +96,13 @@ pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
                 format!("its host agent is not connected, {since}"),
                 remedy_or_declare_dead(input.state, input.view, host),
             );
-            verdict.block_at_start(input, why);
+            findings.block_at_start(input, why);
         }
     }
 
-    duplicates(input).for_each(|why| verdict.block_at_start(input, why));
+    duplicates(input).for_each(|why| findings.block_at_start(input, why));
     if !has_agents {
-        verdict.block(Reason::new(
+        findings.block(Reason::new(
             Code::AgentMissing,
             input.cluster.to_string(),
             "no host agent has an installation of this cluster",
@@ -110,7 +110,7 @@ pub(in crate::gates) fn agents_connected(input: &GateInput<'_>) -> GateResult {
              known",
         ));
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Hosts whose agent has a duplicate. Their facts may be those of the copy, so nothing else about
@@ -136,29 +136,29 @@ pub(crate) fn login_failures(input: &GateInput<'_>) -> Vec<Reason> {
 }
 
 pub(in crate::gates) fn facts_fresh(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict { waits: login_failures(input), ..GateVerdict::default() };
+    let mut findings = Findings { waits: login_failures(input), ..Findings::default() };
     for registration in input.state.hosts_of(input.cluster) {
         if let Err(why) = input.host_facts(&registration.host) {
-            verdict.wait(why);
+            findings.wait(why);
         }
     }
     if let Err(why) = input.nodes() {
-        verdict.wait(why);
+        findings.wait(why);
     }
 
     if input.phase == GatePhase::Start
         && let Some(skew) =
             crate::advice::clocks::cluster_skew(input.state, input.view, input.cluster)
     {
-        verdict.set_note(format!("{skew} ({})", Code::ClockSkew));
+        findings.set_note(format!("{skew} ({})", Code::ClockSkew));
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Every node of the cluster belongs to exactly one host agent.
 pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
-    if let Some(verdict) = moved_nodes(input) {
-        return Ok(verdict);
+    if let Some(findings) = moved_nodes(input) {
+        return Ok(findings);
     }
 
     let nodes = input.nodes()?;
@@ -193,7 +193,7 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
         return Err(GateInput::unknown_host_fact(host, "cluster.nodes", why));
     }
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     if !unclaimed.is_empty() && !needed_edits(input).is_empty() {
         // Host agents find their nodes in `cluster.nodes`, so report the outdated files instead.
         return config_equal(input);
@@ -206,25 +206,25 @@ pub(in crate::gates) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
         {
             why.add_advice(remedy);
         }
-        verdict.block_at_start(input, why);
+        findings.block_at_start(input, why);
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// The hosts whose nodes run from another directory. That explains what else seems wrong with those
 /// nodes.
-fn moved_nodes(input: &GateInput<'_>) -> Option<GateVerdict> {
+fn moved_nodes(input: &GateInput<'_>) -> Option<Findings> {
     if input.phase != GatePhase::Start {
         return None;
     }
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
         for problem in problems.filter(|it| it.code == Code::NodesMoved) {
-            verdict.block(problem_reason(input, host, problem.clone()));
+            findings.block(problem_reason(input, host, problem.clone()));
         }
     }
-    Some(verdict).filter(|it| it.first_reason().is_some())
+    Some(findings).filter(|it| it.first_reason().is_some())
 }
 
 fn problem_reason(
@@ -244,14 +244,14 @@ fn problem_reason(
 }
 
 pub(in crate::gates) fn host_checks(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for (host, problem) in host_findings(input) {
-        verdict.block(problem_reason(input, &host, problem));
+        findings.block(problem_reason(input, &host, problem));
     }
     if is_host_checks_overridden(input) {
-        verdict.list_all();
+        findings.list_all();
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 pub(crate) fn is_host_checks_overridden(input: &GateInput<'_>) -> bool {
@@ -311,7 +311,7 @@ fn staging_problem(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
 /// Before a host goes down, other tools on every host count, except on the host that has the turn.
 /// Afterwards only that host counts: a tool that has only scheduled its reboot is not done.
 pub(in crate::gates) fn other_tools(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
         let has_turn = input.turn.is_some_and(|turn| turn.host == *host);
         let is_relevant = if input.phase == GatePhase::After { has_turn } else { !has_turn };
@@ -322,7 +322,7 @@ pub(in crate::gates) fn other_tools(input: &GateInput<'_>) -> GateResult {
         let Ok(facts) = input.host_facts(host) else { continue };
         for tool in &facts.other_tools {
             let remedy = "it continues when that is over; `shutdown -c` there cancels a reboot";
-            verdict.wait(Reason::new(
+            findings.wait(Reason::new(
                 Code::OtherTool,
                 host.to_string(),
                 tool.detail.clone(),
@@ -330,7 +330,7 @@ pub(in crate::gates) fn other_tools(input: &GateInput<'_>) -> GateResult {
             ));
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Explains how to upgrade a host whose nodes no longer start, for example because upgraded nodes
@@ -384,8 +384,8 @@ pub(crate) struct DownNode {
 /// Every node is up: the leader counts it as alive, it answers the observer, and its own host
 /// agent sees its process. While a host is down, its own nodes do not count.
 pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
-    if let Some(verdict) = moved_nodes(input) {
-        return Ok(verdict);
+    if let Some(findings) = moved_nodes(input) {
+        return Ok(findings);
     }
 
     let is_stopping = matches!(input.phase, GatePhase::FirstPermit | GatePhase::Permit);
@@ -403,10 +403,10 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
     let has_copies_down = LazyCell::new(|| has_unavailable_chunks(input));
     let edits = LazyCell::new(|| needed_edits(input));
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     let failed: Vec<String> = input.failed_nodes().iter().map(ToString::to_string).collect();
     if !failed.is_empty() {
-        verdict.set_note(format!(
+        findings.set_note(format!(
             "`{}` may be down until the failed host is repaired",
             failed.join(", ")
         ));
@@ -433,19 +433,19 @@ pub(in crate::gates) fn nodes_up(input: &GateInput<'_>) -> GateResult {
 
         let subject = alias.to_string();
         let evidence = format!("this {role} {evidence}");
-        verdict.block_at_start(input, Reason::new(Code::NodeDown, subject, evidence, remedy));
+        findings.block_at_start(input, Reason::new(Code::NodeDown, subject, evidence, remedy));
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Blocks a start for each controller whose host agent sees no process. This is the fallback for
 /// when no leading controller lists the nodes.
-fn stopped_controllers(input: &GateInput<'_>) -> Option<GateVerdict> {
+fn stopped_controllers(input: &GateInput<'_>) -> Option<Findings> {
     if input.phase != GatePhase::Start {
         return None;
     }
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     let accepted = input.accepted_down();
     let facts =
         input.state.hosts_of(input.cluster).filter_map(|it| input.host_facts(&it.host).ok());
@@ -455,7 +455,7 @@ fn stopped_controllers(input: &GateInput<'_>) -> Option<GateVerdict> {
         if role == NodeRole::Controller && !accepted.contains(alias) {
             let evidence = format!("has {}", node.no_process_message());
             let evidence = format!("this {role} {evidence}");
-            verdict.block(Reason::new(
+            findings.block(Reason::new(
                 Code::NodeDown,
                 alias.as_str(),
                 evidence,
@@ -463,7 +463,7 @@ fn stopped_controllers(input: &GateInput<'_>) -> Option<GateVerdict> {
             ));
         }
     }
-    Some(verdict).filter(|it| it.first_reason().is_some())
+    Some(findings).filter(|it| it.first_reason().is_some())
 }
 
 /// Lists the nodes that are not proven to be up, except those that an operator accepted as down.

@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    gates::{GateInput, GatePhase, GateResult, GateVerdict},
+    gates::{Findings, GateInput, GatePhase, GateResult},
     view::cluster::reads_cluster_nodes,
 };
 
@@ -179,10 +179,10 @@ fn nodes_file_digest<'a>(
 /// Each `cluster.nodes` matches the live list of nodes, and has the same digest as the first one.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     if let Some(reason) = edits_reason(input) {
-        verdict.block_at_start(input, two_clusters_reason(input).unwrap_or(reason));
-        return Ok(verdict);
+        findings.block_at_start(input, two_clusters_reason(input).unwrap_or(reason));
+        return Ok(findings);
     }
 
     let mut first: Option<(&HostId, &String)> = None;
@@ -191,7 +191,7 @@ pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
             Ok(Some(digest)) => digest,
             Ok(None) => continue,
             Err(why) => {
-                verdict.wait(why);
+                findings.wait(why);
                 continue;
             }
         };
@@ -201,20 +201,20 @@ pub(in crate::gates) fn config_equal(input: &GateInput<'_>) -> GateResult {
         };
         if digest != expected {
             if let Some(reason) = two_clusters_reason(input) {
-                verdict.block_at_start(input, reason);
+                findings.block_at_start(input, reason);
                 break;
             }
             let evidence = format!("its cluster.nodes is not the same as on `{other}`");
             let remedy =
                 "write the lines of `getClusterNodesCfg()` into both files, below the header";
             let reason = Reason::new(Code::NodesDiffer, host.as_str(), evidence, remedy);
-            verdict.block_at_start(input, reason);
+            findings.block_at_start(input, reason);
         }
     }
 
     // Without the live list no edits were found above, so equal files may all be outdated.
     if let Err(why) = input.nodes() {
-        verdict.wait(why);
+        findings.wait(why);
     }
-    Ok(verdict)
+    Ok(findings)
 }

@@ -7,7 +7,7 @@ use grayfin_types::{ClusterId, Code, HostId, Remedy, Token, reason::Reason, rule
 use crate::{
     advice::{operator_actions, turns},
     apply::locks,
-    gates::{GateInput, GatePhase, GateResult, GateVerdict},
+    gates::{Findings, GateInput, GatePhase, GateResult},
     state::{Registration, State},
     view::View,
 };
@@ -22,18 +22,18 @@ pub(in crate::gates) fn locks_closed(input: &GateInput<'_>) -> GateResult {
         hosts.flat_map(|host| locks::covered_clusters(input.state, host, input.cluster)).collect();
     covered.insert(input.cluster.clone());
 
-    let mut verdict = GateVerdict::default();
-    check_reported_locks(input, &covered, &mut verdict);
-    check_left_down_hosts(input, &covered, &mut verdict);
-    check_conflicting_lock(input, &covered, &mut verdict);
-    Ok(verdict)
+    let mut findings = Findings::default();
+    check_reported_locks(input, &covered, &mut findings);
+    check_left_down_hosts(input, &covered, &mut findings);
+    check_conflicting_lock(input, &covered, &mut findings);
+    Ok(findings)
 }
 
 /// Adds to `verdict` the locks that host agents report as open, except this rollout's own.
 fn check_reported_locks(
     input: &GateInput<'_>,
     covered: &BTreeSet<ClusterId>,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     let rollout_lock = input.rollout.and_then(|rollout| input.state.lock_of(&rollout.id));
     for cluster in covered {
@@ -47,11 +47,11 @@ fn check_reported_locks(
 
             match unknown_lock(input.state, input.view, cluster, registration) {
                 // The pending readmission will close the lock.
-                Some(why) if registration.readmission.is_some() => verdict.wait(why),
-                Some(why) => verdict.block_at_start(input, why),
+                Some(why) if registration.readmission.is_some() => findings.wait(why),
+                Some(why) => findings.block_at_start(input, why),
                 None => {
                     for why in known_lock_reasons(input, cluster, &registration.host, token) {
-                        verdict.wait(why);
+                        findings.wait(why);
                     }
                 }
             }
@@ -63,7 +63,7 @@ fn check_reported_locks(
 fn check_left_down_hosts(
     input: &GateInput<'_>,
     covered: &BTreeSet<ClusterId>,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     for (cluster, record) in input.state.left_down_hosts(covered) {
         // A plan puts a host first only if its own cluster has left it down. A host that another
@@ -79,7 +79,7 @@ fn check_left_down_hosts(
                 why.remedy =
                     why.remedy.wrap(|it| format!("`grayfin rollout abort {}`; {it}", rollout.id));
             }
-            verdict.block_at_start(input, why);
+            findings.block_at_start(input, why);
         }
     }
 }
@@ -88,13 +88,13 @@ fn check_left_down_hosts(
 fn check_conflicting_lock(
     input: &GateInput<'_>,
     covered: &BTreeSet<ClusterId>,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     if let Some(other) = locks::conflicting_lock(input.state, input.cluster, covered)
         && input.phase != GatePhase::Start
     {
         let shared = covered.intersection(&other.covers).next().unwrap_or(input.cluster);
-        verdict.wait(Reason::new(
+        findings.wait(Reason::new(
             Code::LockOpen,
             other.host.to_string(),
             format!(

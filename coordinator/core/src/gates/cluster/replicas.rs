@@ -18,7 +18,7 @@ use grayfin_types::{
 
 use crate::{
     advice::absent_agents::agent_remedy,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict},
+    gates::{Findings, Gate, GateInput, GatePhase, GateResult},
     state::{Rollout, State},
     view::under_replicated,
 };
@@ -26,11 +26,11 @@ use crate::{
 /// Every chunk has its replicas on live nodes, or as many as before the rollout.
 pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
     if input.has_failed_replicas() {
-        return Ok(GateVerdict::excused());
+        return Ok(Findings::excused());
     }
     if input.phase == GatePhase::Grant && input.has_accepted_down_replicas() {
         // Another check ensures that each chunk has a replica elsewhere.
-        return Ok(GateVerdict::default());
+        return Ok(Findings::default());
     }
 
     let facts = input.cluster_facts()?;
@@ -38,7 +38,7 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
     let chunks = input.chunks()?;
     let alive = input.live_nodes()?;
     let short_chunks = under_replicated(chunks, factor);
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
 
     // The baseline names the chunks that lacked replicas before the rollout. It is stored in the
     // rollout, or in lists on the hosts. A host's other clusters have an empty baseline: there,
@@ -50,16 +50,16 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
         input.rollout.and_then(|rollout| rollout.baseline.as_deref())
     };
     let Some(baseline) = baseline else {
-        check_before_baseline(chunks, factor, &mut verdict);
-        return Ok(verdict);
+        check_before_baseline(chunks, factor, &mut findings);
+        return Ok(findings);
     };
 
     let remedy = remedy(input);
     let rollout_with_lists =
         input.rollout.filter(|rollout| !is_other_cluster && !rollout.baselines.is_empty());
     let excused_count = match rollout_with_lists {
-        Some(rollout) => check_against_host_lists(input, rollout, chunks, &remedy, &mut verdict)?,
-        None => check_against_baseline(&short_chunks, baseline, factor, &remedy, &mut verdict),
+        Some(rollout) => check_against_host_lists(input, rollout, chunks, &remedy, &mut findings)?,
+        None => check_against_baseline(&short_chunks, baseline, factor, &remedy, &mut findings),
     };
 
     // Nodes may have gone down since the scan. This can only find more under-replicated chunks.
@@ -68,13 +68,13 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
             Ok(result) => result,
             Err(node) => {
                 let why = format!("`{node}` has gone down since they were counted");
-                verdict.wait(input.unknown_fact("how many replicas chunks have", &why));
-                return Ok(verdict);
+                findings.wait(input.unknown_fact("how many replicas chunks have", &why));
+                return Ok(findings);
             }
         };
 
     if short_count > excused_count {
-        verdict.wait(Reason::new(
+        findings.wait(Reason::new(
             Code::ReplicasMissing,
             example,
             format!(
@@ -84,7 +84,7 @@ pub(in crate::gates) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
             remedy,
         ));
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// The cluster's previous rollout with a baseline, if that was scanned within a day before `at_ms`.
@@ -160,11 +160,11 @@ fn check_against_host_lists<'a>(
     rollout: &Rollout,
     chunks: &'a ChunkFacts,
     remedy: &Remedy,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) -> Result<u64, Reason> {
     let comparison = baseline_comparison(input, rollout, chunks)?;
     for chunk in &comparison.examples {
-        verdict.wait(missing_replicas_reason(
+        findings.wait(missing_replicas_reason(
             &chunk.path,
             &chunk.id,
             chunk.replicas,
@@ -173,7 +173,7 @@ fn check_against_host_lists<'a>(
         ));
     }
     let worsened_count = usize::try_from(comparison.fewer).unwrap_or(usize::MAX);
-    verdict.add_omitted(worsened_count.saturating_sub(comparison.examples.len()));
+    findings.add_omitted(worsened_count.saturating_sub(comparison.examples.len()));
     // Each under-replicated chunk is either within the baseline, or was reported above.
     Ok(chunks.under_replicated.as_ref().map_or(0, |short| short.complete))
 }
@@ -185,7 +185,7 @@ fn check_against_baseline(
     baseline: &[UnsettledChunk],
     factor: u32,
     remedy: &Remedy,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) -> u64 {
     let is_within_baseline = |chunk: &UnsettledChunk| {
         baseline
@@ -195,7 +195,7 @@ fn check_against_baseline(
     for chunk in short_chunks.iter().filter(|chunk| !is_within_baseline(chunk)) {
         let baseline_entry = baseline.iter().find(|entry| entry.id == chunk.id);
         let needed = baseline_entry.map_or(factor, |entry| entry.replica_count);
-        verdict.wait(missing_replicas_reason(
+        findings.wait(missing_replicas_reason(
             &chunk.path,
             &chunk.id,
             chunk.replica_count,
@@ -212,7 +212,7 @@ fn check_against_baseline(
 }
 
 /// Chunks that are already under-replicated need no more replicas than they have.
-fn check_before_baseline(chunks: &ChunkFacts, factor: u32, verdict: &mut GateVerdict) {
+fn check_before_baseline(chunks: &ChunkFacts, factor: u32, findings: &mut Findings) {
     let listed = under_replicated(chunks, factor).len() as u64;
     let total = chunks.under_replicated.as_ref().map_or(listed, |it| it.chunks.max(listed));
 
@@ -220,7 +220,7 @@ fn check_before_baseline(chunks: &ChunkFacts, factor: u32, verdict: &mut GateVer
         let (verb, need_phrase) =
             if total == 1 { ("has", "it needs") } else { ("have", "they need") };
         let have_phrase = if total == 1 { "it has" } else { "they have" };
-        verdict.set_note(format!(
+        findings.set_note(format!(
             "{} {verb} fewer than {factor} replicas, as before the factor was raised; \
              {need_phrase} no more than {have_phrase}. If it never was raised, repair them first",
             pluralize(usize::try_from(total).unwrap_or(usize::MAX), "chunk")

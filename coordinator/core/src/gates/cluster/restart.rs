@@ -11,7 +11,7 @@ use grayfin_types::{
 
 use crate::{
     advice::{absent_agents::agent_remedy, failures::finish_upgrade_remedy},
-    gates::{GateInput, GateResult, GateVerdict, Note, check_each_host, host_version, is_target},
+    gates::{Findings, GateInput, GateResult, Note, check_each_host, host_version, is_target},
     state::State,
     view::View,
 };
@@ -73,7 +73,7 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
     }
 
     let mut uncompared = Vec::new();
-    let mut verdict = check_each_host(input, |host, facts, verdict| {
+    let mut findings = check_each_host(input, |host, facts, findings| {
         let Some(pending) = &facts.pending_settings else {
             return Err(GateInput::unknown_host_fact(
                 host,
@@ -90,7 +90,7 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
             let evidence = format!("its executable is not known to be that of {version}");
             let remedy =
                 "if somebody has replaced it, put the running one back: a restart must not upgrade";
-            verdict.block(Reason::new(Code::VersionsMixed, host.as_str(), evidence, remedy));
+            findings.block(Reason::new(Code::VersionsMixed, host.as_str(), evidence, remedy));
         }
 
         let pending = match pending {
@@ -104,7 +104,7 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
                 return Err(GateInput::unknown_host_fact(host, fact, why));
             }
         };
-        block_identity_changes(input, pending, verdict);
+        block_identity_changes(input, pending, findings);
         uncompared.extend(facts.uncompared_nodes.iter().cloned());
         Ok(())
     });
@@ -114,22 +114,22 @@ pub(in crate::gates) fn same_nodes(input: &GateInput<'_>) -> GateResult {
     uncompared.retain(|it| !unstable.contains(&it.node));
     for reason in UncomparedNode::restart_blockers(&uncompared, input.accepted_losses) {
         if reason.code == Code::FactUnknown {
-            verdict.wait(reason);
+            findings.wait(reason);
         } else {
-            verdict.block(reason);
+            findings.block(reason);
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// The variant of [`same_nodes`] for upgrades and rollbacks: unknown settings hold nothing back.
-fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
-    let mut verdict = GateVerdict::default();
+fn same_nodes_if_known(input: &GateInput<'_>) -> Findings {
+    let mut findings = Findings::default();
     let mut uncompared = Vec::new();
     for host in input.hosts {
         let facts = input.host_facts(host).ok();
         match facts.and_then(|it| it.pending_settings.as_ref()?.known()) {
-            Some(pending) => block_identity_changes(input, pending, &mut verdict),
+            Some(pending) => block_identity_changes(input, pending, &mut findings),
             None => uncompared.push(host.as_str()),
         }
         let nodes = facts.into_iter().flat_map(|it| &it.uncompared_nodes);
@@ -138,28 +138,28 @@ fn same_nodes_if_known(input: &GateInput<'_>) -> GateVerdict {
 
     let is_nothing_compared =
         !uncompared.is_empty() && input.hosts.iter().all(|it| uncompared.contains(&it.as_str()));
-    if is_nothing_compared && verdict.blocks.is_empty() {
-        return GateVerdict::unjudged("the host agents cannot read the settings");
+    if is_nothing_compared && findings.blocks.is_empty() {
+        return Findings::unjudged("the host agents cannot read the settings");
     }
     if !uncompared.is_empty() {
         let hosts = uncompared.join(", ");
         let has_all_facts = input.hosts.iter().all(|it| input.host_facts(it).is_ok());
-        verdict.note = Some(Note::skip(if has_all_facts {
+        findings.note = Some(Note::skip(if has_all_facts {
             format!("not compared on `{hosts}`: the host agent cannot read the settings")
         } else {
             format!("not compared on `{hosts}`: not every host agent reports now")
         }));
     }
-    verdict
+    findings
 }
 
 fn block_identity_changes(
     input: &GateInput<'_>,
     pending: &[PendingSetting],
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     for setting in pending.iter().filter(|it| it.blocks_stop(input.accepted_losses)) {
-        verdict.block(Reason::new(
+        findings.block(Reason::new(
             Code::NodeWouldChange,
             setting.node.as_str(),
             setting.describe(),

@@ -20,7 +20,7 @@ use grayfin_types::{
 
 use crate::{
     gates::{
-        Gate, GateInput, GatePhase, GateVerdict, Note,
+        Findings, Gate, GateInput, GatePhase, Note,
         new_version::serving::{Unjudged, probed_nodes},
     },
     state::workload::LossKind,
@@ -180,39 +180,39 @@ fn assess_for_check<'a>(input: &GateInput<'a>, aspect: Aspect) -> Vec<Outcome<'a
 }
 
 /// The verdict of a check, from the evidence of its aspects.
-pub(super) fn verdict(input: &GateInput<'_>, check: Gate) -> GateVerdict {
+pub(super) fn verdict(input: &GateInput<'_>, check: Gate) -> Findings {
     let is_due = verdict_due_ms(input).is_some();
     // Probes pause once a host begins to stop, and a plan has no time to wait for them.
     let awaits_probes = input.rollout.is_some() && input.phase != GatePhase::FirstPermit;
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for outcome in Aspect::of(check).flat_map(|aspect| assess_for_check(input, aspect)) {
         let is_overall = outcome.node.is_none();
         match outcome.evidence {
-            EvidenceState::Fails(why, Reaction::Halt) => verdict.block(why),
-            EvidenceState::Fails(why, Reaction::Wait) => verdict.wait(why),
+            EvidenceState::Fails(why, Reaction::Halt) => findings.block(why),
+            EvidenceState::Fails(why, Reaction::Wait) => findings.wait(why),
             EvidenceState::Fails(why, Reaction::RestartSoak) => {
-                verdict.waits.extend((is_due || input.phase == GatePhase::After).then_some(why));
+                findings.waits.extend((is_due || input.phase == GatePhase::After).then_some(why));
             }
             EvidenceState::Fails(why, Reaction::AwaitFeed(_)) => {
-                verdict.waits.extend((is_due || input.phase == GatePhase::Grant).then_some(why));
+                findings.waits.extend((is_due || input.phase == GatePhase::Grant).then_some(why));
             }
             EvidenceState::Pending(why) => {
-                verdict.waits.extend((awaits_probes || is_overall).then_some(why));
+                findings.waits.extend((awaits_probes || is_overall).then_some(why));
             }
-            EvidenceState::Suspect(why) => verdict.waits.extend(is_due.then_some(why)),
+            EvidenceState::Suspect(why) => findings.waits.extend(is_due.then_some(why)),
             EvidenceState::NotChecked(why)
                 if is_overall || why == Exemption::FailedBefore || check == Gate::Feeds =>
             {
-                verdict.note = Some(Note::not_judged(why.describe()));
+                findings.note = Some(Note::not_judged(why.describe()));
             }
             EvidenceState::NotChecked(_) | EvidenceState::GivenUp | EvidenceState::Works => {}
         }
     }
 
     // One line for a node is enough, however many subscriptions it has.
-    verdict.waits.dedup_by(|a, b| a.code == b.code && a.subject_key() == b.subject_key());
-    verdict
+    findings.waits.dedup_by(|a, b| a.code == b.code && a.subject_key() == b.subject_key());
+    findings
 }
 
 /// Whether the latest probe of an upgraded node has failed, but too few in a row to judge it.

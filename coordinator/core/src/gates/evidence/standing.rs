@@ -15,7 +15,7 @@ use crate::{
     },
     state::{
         Rollout,
-        verdicts::{Urgency, verdict},
+        code_policy::{Urgency, code_policy},
     },
     view::View,
 };
@@ -121,7 +121,8 @@ fn halt_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailur
     }
     // A reason that fails no host is never among the causes.
     let mut causes = rollout.halt.causes.clone();
-    causes.extend(rollout.halt.reason.clone().filter(|why| verdict(why.code).failure.is_none()));
+    causes
+        .extend(rollout.halt.reason.clone().filter(|why| code_policy(why.code).failure.is_none()));
 
     let nodes = || rollout.plan.hosts.iter().flat_map(|it| &it.nodes).map(|it| &it.alias);
     // After a failed step, only the host agent knows what is missing.
@@ -140,9 +141,9 @@ fn stands(
     host: Option<&HostId>,
     node: Option<&NodeAlias>,
 ) -> bool {
-    let verdict = verdict(code);
+    let policy = code_policy(code);
     // Lost rows are urgent until they are acknowledged, which their own record tells.
-    if verdict.urgency == Urgency::CanWait || verdict.check() == Some(Gate::Canary) {
+    if policy.urgency == Urgency::CanWait || policy.check() == Some(Gate::Canary) {
         return false;
     }
 
@@ -152,12 +153,12 @@ fn stands(
     }
 
     // The health's table of nodes ends failed queries and writes, node by node.
-    if matches!(verdict.check(), Some(Gate::Serves | Gate::AcceptsWrites)) {
+    if matches!(policy.check(), Some(Gate::Serves | Gate::AcceptsWrites)) {
         return true;
     }
 
     let input = GateInput { hosts: host.map_or(&[], std::slice::from_ref), ..*input };
-    let aspect = verdict.check().and_then(|check| Aspect::of(check).next());
+    let aspect = policy.check().and_then(|check| Aspect::of(check).next());
     let mut outcomes = aspect.map(|it| assess(&input, it)).unwrap_or_default();
     outcomes.retain(|it| it.node.is_none() || node.is_none() || it.node == node);
     outcomes.is_empty() || !outcomes.iter().all(|it| it.evidence.is_resolved())

@@ -6,8 +6,8 @@ use grayfin_types::{Code, HostId, NodeAlias, ids::NodeRole, reason::Reason};
 
 use crate::{
     advice::failures::{describe_host, repair_remedy},
-    gates::{self, Gate, GateInput, GateResult, GateVerdict, failures::clearing_checks},
-    state::{FailedHost, Failure, verdicts::verdict},
+    gates::{self, Findings, Gate, GateInput, GateResult, failures::clearing_checks},
+    state::{FailedHost, Failure, code_policy::code_policy},
 };
 
 /// What must hold while a host is down (S4).
@@ -21,7 +21,7 @@ const AVAILABILITY: [Gate; 5] = [
 
 /// Failed hosts are repaired before a healthy host is stopped.
 pub(in crate::gates) fn failed_hosts_first(input: &GateInput<'_>) -> GateResult {
-    let mut result = GateVerdict::default();
+    let mut result = Findings::default();
     let is_healthy = |host: &HostId| {
         !input.is_failed_host(host)
             && !input.is_repair(host)
@@ -59,7 +59,7 @@ fn can_be_spared(input: &GateInput<'_>, host: &HostId) -> bool {
     let host_input = GateInput { hosts: std::slice::from_ref(host), ..*input };
     let reasons = gates::failures(&gates::evaluate_gates(AVAILABILITY, &host_input));
     let is_needed =
-        |why: &Reason| verdict(why.code).failure.is_some() || why.code == Code::LastServing;
+        |why: &Reason| code_policy(why.code).failure.is_some() || why.code == Code::LastServing;
     !reasons.iter().any(is_needed) && !had_last_serving_node(input, host)
 }
 

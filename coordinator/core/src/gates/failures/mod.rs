@@ -19,13 +19,13 @@ use crate::{
         rollback::rollbacks_from,
     },
     gates::{
-        Gate, GateInput, GateResult, GateVerdict, Note,
+        Findings, Gate, GateInput, GateResult, Note,
         evidence::{self, subscriptions},
         new_version::serving,
     },
     state::{
-        FailedHost, Failure, FailureCause, HostRun, Rollout, State, describe_entries,
-        verdicts::verdict,
+        FailedHost, Failure, FailureCause, HostRun, Rollout, State, code_policy::code_policy,
+        describe_entries,
     },
 };
 
@@ -34,13 +34,13 @@ const NOTES_MAX: usize = 5;
 
 /// The target version has no blocking failure on record, except those that an operator accepted.
 pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     // `preflight` shows only the notes of checks.
     if input.rollout.is_none()
         && input.state.newest_blocking_failure(input.cluster, input.target).is_none()
     {
         let notes = other_cluster_notes(input).into_iter().take(1).chain(rollback_note(input));
-        verdict.note = notes.reduce(|first, second| [first, second].join("; ")).map(Note::remark);
+        findings.note = notes.reduce(|first, second| [first, second].join("; ")).map(Note::remark);
     }
 
     let blocking = input.state.blocking_failures(input.cluster, input.target);
@@ -59,7 +59,7 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
         match input.rollout {
             Some(rollout) => {
                 let id = &rollout.id;
-                verdict.wait(version_failed(format!(
+                findings.wait(version_failed(format!(
                     "`grayfin rollout abort {id}`, and upgrade to a version with the fix. Only if \
                      this version was not at fault: `grayfin rollout resume {id} --override \
                      failed-version=REASON`"
@@ -68,12 +68,12 @@ pub(super) fn failed_version(input: &GateInput<'_>) -> GateResult {
             None if !input.hosts.is_empty()
                 || (is_this_cluster && input.state.has_failed_hosts(cluster)) =>
             {
-                verdict.block(version_failed(start_remedy(input)));
+                findings.block(version_failed(start_remedy(input)));
             }
             None => {}
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// A rollout's own failure counts as accepted: it continues only on an operator's command. So does
@@ -170,7 +170,7 @@ pub(crate) fn hosts_to_soak(input: &GateInput<'_>, staying: &[HostId]) -> Vec<Ho
 /// The checks that must judge a failed host before it is cleared. Any soak sees whether its nodes
 /// run.
 pub(crate) fn clearing_checks(record: &FailedHost) -> impl Iterator<Item = Gate> {
-    record.codes.iter().filter_map(|code| verdict(*code).check())
+    record.codes.iter().filter_map(|code| code_policy(*code).check())
 }
 
 /// Whether a soak with these findings shows that a failed host is healthy. A check that was left
@@ -202,7 +202,9 @@ pub(crate) fn ended_codes(
 
     let input = GateInput { hosts: std::slice::from_ref(&record.failure.host), ..*input };
     let mut codes = record.codes.clone();
-    codes.retain(|code| verdict(*code).check().is_some_and(|it| has_passed(&input, it, findings)));
+    codes.retain(|code| {
+        code_policy(*code).check().is_some_and(|it| has_passed(&input, it, findings))
+    });
     codes.retain(|code| is_retested(&input, *code));
     // An empty set would clear the whole host, and a host that stays failed must keep a code.
     (!codes.is_empty() && codes != record.codes).then_some(codes)
@@ -244,7 +246,8 @@ fn is_provable(state: &State, failure: &Failure) -> bool {
     if failure.code == Code::StartupScriptRegressed {
         return has_script_completed_since(state, failure);
     }
-    !is_acknowledged(state, failure) || !verdict(failure.code).check().is_some_and(needs_baseline)
+    !is_acknowledged(state, failure)
+        || !code_policy(failure.code).check().is_some_and(needs_baseline)
 }
 
 /// Whether a later rollout has started a host with the failed version, and no script has failed.
@@ -300,7 +303,7 @@ fn disproves(
 
     let hosts = Vec::from_iter(rollout.hosts.iter().map(|run| run.host.clone()));
     let input = GateInput { hosts: &hosts, ..*input };
-    verdict(failure.code).check().is_none_or(|gate| {
+    code_policy(failure.code).check().is_none_or(|gate| {
         // Writes are not judged on a node that fails queries.
         let is_waived = (gate == Gate::MemoryLoss && accepts_more)
             || (gate == Gate::AcceptsWrites && input.is_overridden(Gate::Serves));

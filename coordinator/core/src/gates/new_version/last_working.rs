@@ -3,7 +3,7 @@
 use grayfin_types::{Code, NodeAlias, ids::NodeRole, reason::Reason, serving::ProbeResults};
 
 use crate::gates::{
-    GateInput, GateResult, GateVerdict,
+    Findings, GateInput, GateResult,
     evidence::writes::write_results,
     new_version::serving::{ProbedNode, probed_nodes},
 };
@@ -15,7 +15,7 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
         Err(why) => return why.into(),
     };
     // Only a single host is judged. With several, another may go first and serve afterwards.
-    let [host] = input.hosts else { return Ok(GateVerdict::default()) };
+    let [host] = input.hosts else { return Ok(Findings::default()) };
 
     let host_nodes = input.nodes_of(host)?;
     let data_nodes = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
@@ -23,10 +23,10 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
         data_nodes.partition(|node| host_nodes.contains(node.alias));
     // A node that was not queried yet may be the last one that answers (S9).
     let last_serving = on_host.iter().find(|node| node.now.serves() || node.now.is_empty());
-    let Some(last_serving) = last_serving else { return Ok(GateVerdict::default()) };
+    let Some(last_serving) = last_serving else { return Ok(Findings::default()) };
     if others.iter().any(|node| node.now.serves()) {
         let Some(node) = last_writable(input, &on_host, &others) else {
-            return Ok(GateVerdict::default());
+            return Ok(Findings::default());
         };
         let evidence =
             format!("no data node of another host accepts writes, so {host} is not stopped");
@@ -36,7 +36,7 @@ pub(in crate::gates) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
         let unknown =
             input.unknown_fact("which data nodes answer queries", "no node was queried yet");
         // A plan need not wait for the probes: this check runs again before the host is locked.
-        return if input.rollout.is_some() { Err(unknown) } else { Ok(GateVerdict::default()) };
+        return if input.rollout.is_some() { Err(unknown) } else { Ok(Findings::default()) };
     }
 
     let evidence =
@@ -58,7 +58,7 @@ fn last_writable<'a>(
     writable.filter(|_| others.iter().all(refuses))
 }
 
-fn spare_last_node(input: &GateInput<'_>, node: &NodeAlias, evidence: String) -> GateVerdict {
+fn spare_last_node(input: &GateInput<'_>, node: &NodeAlias, evidence: String) -> Findings {
     let remedy = match input.rollout {
         Some(rollout) => format!(
             "repair another data node, and it continues; or `grayfin rollout abort {}`, and fix \
@@ -70,7 +70,7 @@ fn spare_last_node(input: &GateInput<'_>, node: &NodeAlias, evidence: String) ->
                  this host, and finish the upgrade"
             .to_owned(),
     };
-    let mut verdict = GateVerdict::default();
-    verdict.block_at_start(input, Reason::new(Code::LastServing, node.as_str(), evidence, remedy));
-    verdict
+    let mut findings = Findings::default();
+    findings.block_at_start(input, Reason::new(Code::LastServing, node.as_str(), evidence, remedy));
+    findings
 }

@@ -17,7 +17,7 @@ use grayfin_types::{
 use crate::{
     gates::Note,
     gates::{
-        Gate, GateInput, GateResult, GateVerdict,
+        Findings, Gate, GateInput, GateResult,
         new_version::serving::{BASELINE_PROBES, not_judged, probing_reason},
         remedies::override_verdict,
         snapshot,
@@ -212,20 +212,20 @@ pub(in crate::gates) fn latency(input: &GateInput<'_>) -> GateResult {
         Ok(probes) => probes,
         Err(why) => return why.into(),
     };
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for (alias, speed) in current_speeds(input, &probes) {
         match speed {
             Speed::Fine => {}
             Speed::NotJudged(why) => {
-                verdict.note = Some(Note::skip(format!("{alias}: {}", not_judged(why))));
+                findings.note = Some(Note::skip(format!("{alias}: {}", not_judged(why))));
             }
             // A failing node yields no more samples to wait for. Another check reports it.
             Speed::Suspect if probes.fails_clients(alias) => {}
             Speed::Suspect => {
                 let evidence = "its last answers were slow, so it is probed for longer".to_owned();
-                verdict.wait(probing_reason(input, Gate::Latency, alias.as_str(), evidence));
+                findings.wait(probing_reason(input, Gate::Latency, alias.as_str(), evidence));
             }
-            Speed::Slow { metric, before_us, now_us } => verdict.wait(Reason::new(
+            Speed::Slow { metric, before_us, now_us } => findings.wait(Reason::new(
                 Code::NodeSlow,
                 alias.as_str(),
                 describe_slowdown(metric, before_us, now_us),
@@ -237,7 +237,7 @@ pub(in crate::gates) fn latency(input: &GateInput<'_>) -> GateResult {
             )),
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 fn describe_slowdown(metric: Metric, before_us: u64, now_us: u64) -> String {

@@ -4,7 +4,7 @@
 use grayfin_types::{Code, NodeAlias, Remedy, reason::Reason, ways_out::halt_remedy};
 
 use crate::gates::{
-    Gate, GateInput, GateResult, GateVerdict,
+    Findings, Gate, GateInput, GateResult,
     new_version::serving::{ProbedNode, Unjudged, failing_nodes, has_lasted, probed_nodes},
 };
 
@@ -36,21 +36,21 @@ pub(crate) fn have_all_answered(input: &GateInput<'_>) -> bool {
 pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
     match probed_nodes(input) {
         Ok(_) => {}
-        Err(Unjudged::Never(why)) => return Ok(GateVerdict::unjudged(why.describe())),
+        Err(Unjudged::Never(why)) => return Ok(Findings::unjudged(why.describe())),
         // The check `serves` waits for the probes.
-        Err(Unjudged::NotYet(why)) => return Ok(GateVerdict::unjudged(&why.evidence)),
+        Err(Unjudged::NotYet(why)) => return Ok(Findings::unjudged(&why.evidence)),
     }
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     let mixed_rollout = input
         .rollout
         .filter(|it| it.plan.kind().replaces_software() && it.upgraded_hosts().next().is_some());
-    let Some(rollout) = mixed_rollout else { return Ok(verdict) };
+    let Some(rollout) = mixed_rollout else { return Ok(findings) };
 
     let nodes: Vec<ProbedNode<'_>> =
         newly_failing(input).filter(|node| !is_accepted(input, node.alias)).collect();
     let streaks = nodes.iter().filter_map(|node| node.now.failing());
-    let Some(streak) = streaks.max_by_key(|streak| streak.lasted_ms) else { return Ok(verdict) };
+    let Some(streak) = streaks.max_by_key(|streak| streak.lasted_ms) else { return Ok(findings) };
 
     let names: Vec<&str> = nodes.iter().map(|node| node.alias.as_str()).collect();
     let error = &streak.error;
@@ -68,10 +68,10 @@ pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
             "see the log. If the versions do not work side by side, continuing may be the cure"
         };
         let remedy = Remedy::from(advice).then(halt_remedy(input.cluster));
-        verdict.block(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
+        findings.block(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
     } else {
         let remedy = "see the log. If this lasts, the rollout halts, and you choose";
-        verdict.wait(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
+        findings.wait(Reason::new(Code::OldNodeFails, names.join(", "), evidence, remedy));
     }
-    Ok(verdict)
+    Ok(findings)
 }

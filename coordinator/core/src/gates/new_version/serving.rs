@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::gates::{
-    Gate, GateInput, GatePhase, GateResult, GateVerdict, is_target, remedies::override_verdict,
+    Findings, Gate, GateInput, GatePhase, GateResult, is_target, remedies::override_verdict,
 };
 
 /// So many successful probes make a node's baseline: their median ignores a cold first one.
@@ -53,7 +53,7 @@ impl From<Reason> for Unjudged {
 impl From<Unjudged> for GateResult {
     fn from(unjudged: Unjudged) -> Self {
         match unjudged {
-            Unjudged::Never(why) => Ok(GateVerdict::unjudged(why.describe())),
+            Unjudged::Never(why) => Ok(Findings::unjudged(why.describe())),
             Unjudged::NotYet(why) => Err(why),
         }
     }

@@ -4,7 +4,7 @@ use grayfin_types::{Code, Remedy, reason::Reason, rollout::RolloutState, text::q
 
 use crate::{
     apply::failures::spares_version,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, remedies::override_verdict},
+    gates::{Findings, Gate, GateInput, GatePhase, GateResult, remedies::override_verdict},
     state::CheckVerdict,
     view::SiteCheckResult,
 };
@@ -39,13 +39,13 @@ pub(crate) fn describe(result: &SiteCheckResult) -> (Option<Code>, String) {
 const NOT_RUNNING: &str = "the site check does not run now";
 
 pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     let Some(rollout) = input.rollout.filter(|it| it.check_moment().is_some()) else {
-        return Ok(GateVerdict::unjudged(NOT_RUNNING));
+        return Ok(Findings::unjudged(NOT_RUNNING));
     };
     if rollout.state == RolloutState::Halted && input.phase != GatePhase::After {
         // It is asked again after the resume.
-        return Ok(GateVerdict::unjudged(NOT_RUNNING));
+        return Ok(Findings::unjudged(NOT_RUNNING));
     }
 
     let overridable_reason = |code, evidence: String, remedy: Remedy| {
@@ -66,9 +66,9 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
 
     let (_, evidence) = describe(result);
     match result.verdict {
-        CheckVerdict::Pass => verdict.set_note(evidence),
+        CheckVerdict::Pass => findings.set_note(evidence),
         CheckVerdict::Wait => {
-            verdict.wait(overridable_reason(Code::SiteCheckWaits, evidence, wait_remedy()));
+            findings.wait(overridable_reason(Code::SiteCheckWaits, evidence, wait_remedy()));
         }
         CheckVerdict::Halt => {
             let mut failure =
@@ -77,14 +77,14 @@ pub(in crate::gates) fn site_check(input: &GateInput<'_>) -> GateResult {
                 failure.remedy =
                     format!("find the cause. {}", override_verdict(input, Gate::SiteCheck)).into();
             }
-            verdict.block(failure);
+            findings.block(failure);
         }
         CheckVerdict::Broken => {
             let remedy = "repair `[check]` of the leading coordinator, and it continues";
-            verdict.wait(overridable_reason(Code::SiteCheckBroken, evidence, remedy.into()));
+            findings.wait(overridable_reason(Code::SiteCheckBroken, evidence, remedy.into()));
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 fn wait_remedy() -> Remedy {

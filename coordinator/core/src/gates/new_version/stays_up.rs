@@ -14,7 +14,7 @@ use grayfin_types::{
 
 use crate::{
     advice::operator_actions::reprobe_remedy,
-    gates::{GateInput, GateResult, GateVerdict},
+    gates::{Findings, GateInput, GateResult},
     state::{HostRun, WatchedProcesses},
 };
 
@@ -37,19 +37,19 @@ pub(crate) struct ProcessChanges {
 
 /// No upgraded node has exited or hangs, and no upgraded host's executable was replaced.
 pub(in crate::gates) fn stays_up(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     for why in input.rollout.iter().flat_map(|rollout| rollout.exits.values()) {
-        verdict.block(why.clone());
+        findings.block(why.clone());
     }
     for (_, changes) in process_changes(input) {
-        changes.exits.into_values().for_each(|why| verdict.block(why));
-        changes.unknown.into_iter().for_each(|why| verdict.wait(why));
+        changes.exits.into_values().for_each(|why| findings.block(why));
+        changes.unknown.into_iter().for_each(|why| findings.wait(why));
     }
     crate::gates::failures::repair::hung_upgraded_nodes(input)
         .into_iter()
-        .for_each(|why| verdict.wait(why));
-    replaced_executables(input).for_each(|why| verdict.block(why));
-    Ok(verdict)
+        .for_each(|why| findings.wait(why));
+    replaced_executables(input).for_each(|why| findings.block(why));
+    Ok(findings)
 }
 
 /// An upgraded host whose executable was replaced would not come up as it runs now.

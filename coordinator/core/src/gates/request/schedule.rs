@@ -4,17 +4,17 @@ use grayfin_types::{Code, HostId, Remedy, reason::Reason};
 
 use crate::{
     advice::clocks,
-    gates::{GateInput, GateResult, GateVerdict, new_version::serving},
+    gates::{Findings, GateInput, GateResult, new_version::serving},
 };
 
 pub(in crate::gates) fn first_host(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
-    let Some(first) = &input.schedule.first else { return Ok(verdict) };
+    let mut findings = Findings::default();
+    let Some(first) = &input.schedule.first else { return Ok(findings) };
     if let Some(evidence) = first_host_blocker(input, first)? {
         let remedy = "name another host, or leave `--first` out";
-        verdict.block(Reason::new(Code::BadRequest, first.as_str(), evidence, remedy));
+        findings.block(Reason::new(Code::BadRequest, first.as_str(), evidence, remedy));
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Why a host should go early. Fields compare from the top, so exited nodes are the most urgent.
@@ -59,13 +59,13 @@ fn first_host_blocker(input: &GateInput<'_>, first: &HostId) -> Result<Option<St
 
 /// Unlike a window, this cannot be overridden: the same operator has asked for it.
 pub(in crate::gates) fn not_before(input: &GateInput<'_>) -> GateResult {
-    let Some(time) = &input.schedule.not_before else { return Ok(GateVerdict::default()) };
+    let Some(time) = &input.schedule.not_before else { return Ok(Findings::default()) };
     let has_come = |now_ms: u64| now_ms >= time.at_ms;
     if let Some(why) = clocks::disagreement(input.state, input.view, input.cluster, has_come) {
         return Err(why);
     }
     if has_come(input.view.fleet.wall_ms) {
-        return Ok(GateVerdict::default());
+        return Ok(Findings::default());
     }
     let evidence = format!("no host is stopped before {}", time.text);
     let remedy = Remedy::automatic("it continues automatically then").then(

@@ -19,7 +19,7 @@ use crate::{
     },
     apply::locks,
     forecast::downtime_ms,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, Note},
+    gates::{Findings, Gate, GateInput, GatePhase, GateResult, Note},
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
     view::LiveCanary,
 };
@@ -29,19 +29,19 @@ const CANARY_RATE_MAX: u32 = 10_000;
 
 pub(in crate::gates) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     let blocks = data_loss::blocking_losses(input.state, input.cluster).collect();
-    let mut verdict = GateVerdict { blocks, ..GateVerdict::default() };
+    let mut findings = Findings { blocks, ..Findings::default() };
     if let Some(rollout) = input.rollout.filter(|_| input.phase == GatePhase::FirstPermit) {
-        verdict.blocks.extend(data_loss::vanished_table(rollout));
-        verdict.waits.extend(data_loss::rest_obstacle(rollout));
+        findings.blocks.extend(data_loss::vanished_table(rollout));
+        findings.waits.extend(data_loss::rest_obstacle(rollout));
     }
 
     if input.rollout.is_none() {
         match missing_journal(input) {
-            Some(reason) => verdict.block(reason),
-            None => verdict.note = earlier_rows_note(input).map(Note::remark),
+            Some(reason) => findings.block(reason),
+            None => findings.note = earlier_rows_note(input).map(Note::remark),
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// A canary reads the unverified rows of an earlier rollout back first. It would wait for an
@@ -106,16 +106,16 @@ pub(in crate::gates) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
         // then makes copies that it no longer needs, so operators are told if those would
         // not fit.
         RecoveryPolicy::Suspend => {
-            let mut verdict = GateVerdict::default();
+            let mut findings = Findings::default();
             let space_verdict = check_recovery_space(input).ok();
-            if let Some(shortage) = space_verdict.as_ref().and_then(GateVerdict::first_reason) {
-                verdict.set_note(format!(
+            if let Some(shortage) = space_verdict.as_ref().and_then(Findings::first_reason) {
+                findings.set_note(format!(
                     "recovery is suspended while a host is down. If DolphinDB still makes copies \
                      afterwards, they may not fit: {}: {}",
                     shortage.subject, shortage.evidence
                 ));
             }
-            Ok(verdict)
+            Ok(findings)
         }
         RecoveryPolicy::Allow => check_recovery_space(input),
         RecoveryPolicy::Refuse => check_predicted_downtime(input),
@@ -125,11 +125,11 @@ pub(in crate::gates) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
 /// DolphinDB copies the replicas of a host that stays down to the other hosts, until their volumes
 /// are full and their data nodes exit.
 fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     let facts = input.cluster_facts()?;
     // 0 turns DolphinDB's recovery off, so nothing is copied.
     if *input.require_known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")? == 0 {
-        return Ok(verdict);
+        return Ok(findings);
     }
 
     let mut cluster_usable_bytes = 0u64;
@@ -144,7 +144,7 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
         let needed = data_volumes(input, host)?.iter().map(used_bytes).fold(0, u64::saturating_add);
         let free = cluster_usable_bytes.saturating_sub(usable_bytes(input, host)?);
         if free < needed {
-            verdict.block(Reason::new(
+            findings.block(Reason::new(
                 Code::RecoveryWait,
                 host.to_string(),
                 format!(
@@ -157,7 +157,7 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
             ));
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// The volumes of a host's data nodes. Fails if it has data nodes, and reports no such volume.
@@ -188,16 +188,16 @@ fn usable_bytes(input: &GateInput<'_>, host: &HostId) -> Result<u64, Reason> {
 fn check_predicted_downtime(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let wait_ms = *input.require_known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")?;
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     // 0 turns DolphinDB's recovery off; it does not mean that recovery begins at once.
     if wait_ms == 0 {
-        return Ok(verdict);
+        return Ok(findings);
     }
 
     for host in input.hosts {
         let predicted_ms = downtime_ms(&input.host_facts(host)?.backup);
         if predicted_ms > wait_ms {
-            verdict.block(Reason::new(
+            findings.block(Reason::new(
                 Code::RecoveryWait,
                 host.to_string(),
                 format!(
@@ -211,13 +211,13 @@ fn check_predicted_downtime(input: &GateInput<'_>) -> GateResult {
             ));
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// Every DolphinDB controller's settings are restored before the checks after a host count (S10).
 pub(in crate::gates) fn settings_restored(input: &GateInput<'_>) -> GateResult {
     let waits = outstanding_settings(input.state, input.view, input.cluster, None, input.now_ms);
-    Ok(GateVerdict { waits, ..GateVerdict::default() })
+    Ok(Findings { waits, ..Findings::default() })
 }
 
 /// Why a canary that creates partitions would soon halt its own rollout: all replicas of a new
@@ -280,7 +280,7 @@ fn is_ramping_up(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) ->
 /// host that stays up.
 pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
     let rate = match input.canary {
-        CanarySpec::Off => return Ok(GateVerdict::unjudged("the canary is off")),
+        CanarySpec::Off => return Ok(Findings::unjudged("the canary is off")),
         CanarySpec::New { rows_per_second } | CanarySpec::Table { rows_per_second, .. } => {
             *rows_per_second
         }
@@ -290,9 +290,9 @@ pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
         return check_running_canary(input, rollout);
     }
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     if rate == 0 || rate > CANARY_RATE_MAX {
-        verdict.block(Reason::new(
+        findings.block(Reason::new(
             Code::BadRequest,
             "canary",
             format!("{rate} rows a second cannot be written"),
@@ -302,9 +302,9 @@ pub(in crate::gates) fn canary(input: &GateInput<'_>) -> GateResult {
     if matches!(input.canary, CanarySpec::New { .. })
         && let Some(why) = canary_placement_risk(input)
     {
-        verdict.block(why);
+        findings.block(why);
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 fn canary_down(rollout: &Rollout, evidence: String) -> Reason {
@@ -322,7 +322,7 @@ fn canary_down(rollout: &Rollout, evidence: String) -> Reason {
 /// The rollout's canary writes successfully from a host that stays up.
 fn check_running_canary(input: &GateInput<'_>, rollout: &Rollout) -> GateResult {
     let host = match &rollout.canary.phase {
-        CanaryPhase::Off => return Ok(GateVerdict::unjudged("the canary is off")),
+        CanaryPhase::Off => return Ok(Findings::unjudged("the canary is off")),
         CanaryPhase::Idle | CanaryPhase::Starting { .. } | CanaryPhase::Stopping { .. } => {
             return Err(canary_not_started_reason(rollout));
         }
@@ -330,20 +330,20 @@ fn check_running_canary(input: &GateInput<'_>, rollout: &Rollout) -> GateResult 
         CanaryPhase::Writing { host } => host,
     };
 
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     if input.host() == Some(host) {
-        verdict
+        findings
             .wait(canary_down(rollout, format!("it writes from `{host}`, which goes down next")));
     }
     match (fresh_canary_report(input, rollout), is_repair_next(input)) {
-        (Err(why), _) => verdict.wait(why),
+        (Err(why), _) => findings.wait(why),
         // The repair may be what ends a write outage. Its soak needs a row.
         (Ok(report), true) if report.status.write_problem().is_some() => {
-            verdict.note = GateVerdict::excused().note;
+            findings.note = Findings::excused().note;
         }
-        (Ok(report), _) => verdict.waits.extend(writer_problem(input, rollout, report)),
+        (Ok(report), _) => findings.waits.extend(writer_problem(input, rollout, report)),
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 fn is_repair_next(input: &GateInput<'_>) -> bool {
@@ -412,7 +412,7 @@ fn writer_problem(input: &GateInput<'_>, rollout: &Rollout, report: &LiveCanary)
 }
 
 fn pass_unless(blocker: Option<Reason>) -> GateResult {
-    blocker.map_or_else(|| Ok(GateVerdict::default()), Err)
+    blocker.map_or_else(|| Ok(Findings::default()), Err)
 }
 
 /// No partner of the cluster is being upgraded, or was left with a host that may be down. Partners

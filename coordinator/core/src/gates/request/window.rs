@@ -9,17 +9,17 @@ use grayfin_types::{
 use crate::{
     advice::windows::closed_reason,
     forecast::Forecast,
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, Note},
+    gates::{Findings, Gate, GateInput, GatePhase, GateResult, Note},
     view::View,
 };
 
 /// A window is open, and the next host's predicted duration fits into the rest of it.
 pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     if !input.state.fleet.has_time_limits(input.cluster) {
         // Fast path: every rollout runs this constantly, and a prediction scans all earlier
         // rollouts.
-        return Ok(verdict);
+        return Ok(findings);
     }
 
     // Once the host has its lock, only the window itself must still be open.
@@ -29,27 +29,27 @@ pub(in crate::gates) fn window(input: &GateInput<'_>) -> GateResult {
         Some(Forecast::new(input.state, input.view, &rollout.plan, Some(rollout)).host_ms(host))
     });
     let closed = closed_reason(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
-    let Some((why, _)) = closed else { return Ok(verdict) };
+    let Some((why, _)) = closed else { return Ok(findings) };
 
     let failed = next_repairs(input);
     let is_start = input.phase == GatePhase::Start;
     // A rollout may start long before its window, but should know if none will come.
     let applies = !is_start || why.code == Code::NoWindow;
     if failed.is_empty() || input.is_overridden(Gate::Window) {
-        verdict.waits.extend(applies.then_some(why));
+        findings.waits.extend(applies.then_some(why));
     } else if input.is_overridden(CheckName::RepairWindow) {
         let has_healthy_hosts = input.hosts.iter().any(|host| !failed.contains(&host));
-        verdict.note =
+        findings.note =
             is_start.then(|| Note::remark(describe_consent(input.view, input.cluster, failed)));
-        verdict.waits.extend((applies && has_healthy_hosts).then_some(why));
+        findings.waits.extend((applies && has_healthy_hosts).then_some(why));
     } else {
         // A repair gets this wait before the start too, or neither the plan nor the ways out would
         // offer the override.
         let commands = input.start_commands(&input.repeat_request().with_override(REPAIR_WINDOW));
         let remedy = format!("{}: {commands}", describe_consent(input.view, input.cluster, failed));
-        verdict.wait(Reason { remedy: remedy.into(), ..why });
+        findings.wait(Reason { remedy: remedy.into(), ..why });
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// The failed hosts that the rollout repairs or soaks next. A soak without a lock stops no host.

@@ -22,7 +22,7 @@ use crate::{
 
 pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
     let plan = plan_edits(input);
-    let mut verdict = check_each_host(input, |host, facts, _| {
+    let mut findings = check_each_host(input, |host, facts, _| {
         if let Some(Observed::Unknown(why)) = &facts.edited_files {
             return Err(GateInput::unknown_host_fact(host, "which files were edited", why));
         }
@@ -30,8 +30,8 @@ pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
     });
 
     // Ask for a choice only after all waits: the old package may show that none is needed.
-    if plan.choice.is_none() && verdict.waits.is_empty() {
-        verdict
+    if plan.choice.is_none() && findings.waits.is_empty() {
+        findings
             .blocks
             .extend(old_package_reason(input, &plan).or_else(|| choice_reason(input, &plan)));
     }
@@ -39,8 +39,8 @@ pub(in crate::gates) fn edited_files(input: &GateInput<'_>) -> GateResult {
     let hosts = if input.kind.is_rollback() { input.hosts } else { &[] };
     let lost = edits_lost_since(input.state, input.cluster, input.target, hosts, Some(&plan));
     let lost = lost.iter().map(ReplacedEdits::describe).map(Note::remark);
-    verdict.note = note(input, &plan).into_iter().chain(lost).reduce(Note::join);
-    Ok(verdict)
+    findings.note = note(input, &plan).into_iter().chain(lost).reduce(Note::join);
+    Ok(findings)
 }
 
 fn reported_edits<'a>(input: &GateInput<'_>, facts: &'a HostFacts) -> Option<&'a EditedFiles> {

@@ -11,7 +11,7 @@ use grayfin_types::{
 
 use crate::{
     advice::windows::{WindowFit, first_fit},
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, Note, check_each_host},
+    gates::{Findings, Gate, GateInput, GatePhase, GateResult, Note, check_each_host},
 };
 
 /// An expiry within so many days of the start gets a note: a renewal takes the vendor some time.
@@ -23,7 +23,7 @@ const RENEW: &str = "put a new dolphindb.lic in place first (`updateLicense()` o
 
 /// Each host's licence has not expired, and covers the target.
 pub(in crate::gates) fn licence(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = check_each_host(input, |host, facts, verdict| {
+    let mut findings = check_each_host(input, |host, facts, findings| {
         let is_hung_repair = || {
             input.is_repair(host)
                 && !crate::gates::failures::repair::hung_nodes(input, host).is_empty()
@@ -41,13 +41,13 @@ pub(in crate::gates) fn licence(input: &GateInput<'_>) -> GateResult {
             }
         };
 
-        check_licence_expiry(input, host, licence, verdict);
-        check_licence_cap(input, host, licence, verdict);
+        check_licence_expiry(input, host, licence, findings);
+        check_licence_cap(input, host, licence, findings);
         Ok(())
     });
 
-    verdict.note = expiry_note(input).map(Note::remark);
-    Ok(verdict)
+    findings.note = expiry_note(input).map(Note::remark);
+    Ok(findings)
 }
 
 /// Names the licences that let this rollout start, and expire soon after.
@@ -108,11 +108,11 @@ fn check_licence_expiry(
     input: &GateInput<'_>,
     host: &HostId,
     licence: &LicenceFacts,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     match &licence.days_left {
         Observed::Known(days) if *days > days_until_start(input) => {}
-        Observed::Known(days) if *days > 0 => verdict.block(Reason::new(
+        Observed::Known(days) if *days > 0 => findings.block(Reason::new(
             Code::LicenceExpired,
             host.to_string(),
             format!(
@@ -122,7 +122,7 @@ fn check_licence_expiry(
             ),
             RENEW,
         )),
-        Observed::Known(days) => verdict.block(Reason::new(
+        Observed::Known(days) => findings.block(Reason::new(
             Code::LicenceExpired,
             host.to_string(),
             format!(
@@ -133,7 +133,7 @@ fn check_licence_expiry(
             RENEW,
         )),
         Observed::Unknown(why) => {
-            verdict.block_at_start(
+            findings.block_at_start(
                 input,
                 unreadable_licence(input, host, "the licence's expiry", why),
             );
@@ -146,7 +146,7 @@ fn check_licence_cap(
     input: &GateInput<'_>,
     host: &HostId,
     licence: &LicenceFacts,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     let unreadable =
         |why: &str| unreadable_licence(input, host, "the licence's highest version", why);
@@ -154,18 +154,18 @@ fn check_licence_cap(
         Observed::Known(Some(cap)) => cap,
         Observed::Known(None) => return,
         Observed::Unknown(why) => {
-            verdict.block_at_start(input, unreadable(why));
+            findings.block_at_start(input, unreadable(why));
             return;
         }
     };
     match input.target_of(host).is_covered_by(cap) {
         Some(true) => {}
-        Some(false) => verdict.block(Reason::new(
+        Some(false) => findings.block(Reason::new(
             Code::LicenceCap,
             host.to_string(),
             format!("it covers versions up to {cap}, the target is {}", input.target_of(host)),
             "ask the vendor for a licence that covers the target",
         )),
-        None => verdict.block_at_start(input, unreadable(&format!("`{cap}` is not a version"))),
+        None => findings.block_at_start(input, unreadable(&format!("`{cap}` is not a version"))),
     }
 }

@@ -26,7 +26,7 @@ use grayfin_types::{
 
 use crate::{
     gates::{
-        GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target,
+        Findings, GateInput, GateResult, check_each_host, host_version, is_target,
         software::proofs::PathEvidence,
     },
     state::{PackageRecord, State},
@@ -98,11 +98,11 @@ pub(crate) fn added_packages<'a>(
 const SPARE_BYTES: u64 = 64 << 20;
 
 pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
-    let mut verdict =
+    let mut findings =
         check_each_host(input, |host, facts, _| host_version(input.state, host, facts).map(drop));
     let versions = proofs::coexisting_versions(input).into_iter();
-    verdict.blocks.extend(versions.filter_map(|(facts, from)| compat_reason(input, facts, &from)));
-    Ok(verdict)
+    findings.blocks.extend(versions.filter_map(|(facts, from)| compat_reason(input, facts, &from)));
+    Ok(findings)
 }
 
 /// Why nodes of version `from` must not run beside the target; `None` if they may.
@@ -171,11 +171,11 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
 }
 
 pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {
-    Ok(check_each_host(input, |host, facts, verdict| {
+    Ok(check_each_host(input, |host, facts, findings| {
         if let Some(why) =
             downgrade_reason(input, host, facts, &host_version(input.state, host, facts)?)
         {
-            verdict.block(why);
+            findings.block(why);
         }
         Ok(())
     }))
@@ -214,10 +214,10 @@ fn downgrade_reason(
 const SHARK: &str = "SHARK";
 
 pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
-    Ok(check_each_host(input, |host, facts, verdict| {
+    Ok(check_each_host(input, |host, facts, findings| {
         let from = host_version(input.state, host, facts)?;
         if facts.licence.known().is_some_and(|it| it.product == SHARK) {
-            verdict.block(Reason::new(
+            findings.block(Reason::new(
                 Code::VariantMismatch,
                 host.to_string(),
                 "installed is Shark, DolphinDB's build for graphics processors (GPU), which \
@@ -232,7 +232,7 @@ pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
         let on_arm64 = package_of(facts, input.target)
             .is_none_or(|package| matches!(parse_name(&package.file), Some((Platform::Arm64, _))));
         if let Some(evidence) = variant_mismatch(&from, input.target, on_arm64) {
-            verdict.block(Reason::new(
+            findings.block(Reason::new(
                 Code::VariantMismatch,
                 host.to_string(),
                 evidence,
@@ -256,21 +256,21 @@ pub(crate) fn package_of<'a>(
 }
 
 /// Every host has the target's package, intact and with the same checksum.
-pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
-    let mut verdict = check_each_host(input, |host, facts, verdict| {
+pub(super) fn check_package(input: &GateInput<'_>) -> Findings {
+    let mut findings = check_each_host(input, |host, facts, findings| {
         let Some(package) = package_of(facts, input.target) else {
-            report_missing_package(input, host, &facts.packages, verdict);
+            report_missing_package(input, host, &facts.packages, findings);
             return Ok(());
         };
 
         match &package.intact {
             Observed::Known(true) => {}
             Observed::Known(false) => {
-                verdict.block(invalid_package_reason(input, host, facts, package));
+                findings.block(invalid_package_reason(input, host, facts, package));
                 return Ok(());
             }
             Observed::Unknown(why) => {
-                verdict.wait(GateInput::unknown_host_fact(
+                findings.wait(GateInput::unknown_host_fact(
                     host,
                     "whether the package is intact",
                     why,
@@ -280,19 +280,19 @@ pub(super) fn check_package(input: &GateInput<'_>) -> GateVerdict {
 
         match &package.sha256 {
             Observed::Unknown(why) => {
-                verdict.wait(GateInput::unknown_host_fact(host, "the package's checksum", why));
+                findings.wait(GateInput::unknown_host_fact(host, "the package's checksum", why));
             }
             Observed::Known(digest) => {
                 if let Some(why) = added_package_mismatch(input, host, package, digest) {
-                    verdict.block(why);
+                    findings.block(why);
                 }
             }
         }
         Ok(())
     });
 
-    check_same_package(input, &mut verdict);
-    verdict
+    check_same_package(input, &mut findings);
+    findings
 }
 
 /// Says what is wrong with a package that is not intact, and how to replace it.
@@ -330,7 +330,7 @@ fn invalid_package_reason(
 }
 
 /// Blocks if the hosts' packages differ in their checksums.
-fn check_same_package(input: &GateInput<'_>, verdict: &mut GateVerdict) {
+fn check_same_package(input: &GateInput<'_>, findings: &mut Findings) {
     let mut digests: BTreeMap<&str, &HostId> = BTreeMap::new();
     let mut files = BTreeSet::new();
     for host in input.hosts {
@@ -353,7 +353,7 @@ fn check_same_package(input: &GateInput<'_>, verdict: &mut GateVerdict) {
                 "copy one and the same file to all hosts",
             )
         };
-        verdict.block(Reason::new(
+        findings.block(Reason::new(
             Code::PackageDiffers,
             input.target.to_string(),
             evidence,
@@ -394,15 +394,15 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     // The backup class `Should` is the optional part: persisted streams and redo logs.
     let omits_should = input.is_overridden(CheckName::BackupShould);
     let lowest_class = if omits_should { BackupClass::Must } else { BackupClass::Should };
-    let mut verdict = check_each_host(input, |host, facts, verdict| {
+    let mut findings = check_each_host(input, |host, facts, findings| {
         let unpacked_bytes = unpacked_bytes(input, host, facts)?;
         let backup = BackupBytes::sum(host, facts, lowest_class)?;
         let needs = needs_by_device(facts, backup.total, unpacked_bytes);
 
-        check_volumes_reported(host, facts, verdict);
+        check_volumes_reported(host, facts, findings);
         for (needed_bytes, volume) in needs.into_values() {
             if let Some(why) = space_shortage(input, host, volume, needed_bytes, backup.optional) {
-                verdict.block(why);
+                findings.block(why);
             }
         }
         Ok(())
@@ -413,12 +413,12 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     let leader = input.state.lease.as_ref().map(|lease| lease.coordinator);
     for (id, why) in coordinator_shortages(&input.view.coordinator).rev() {
         if is_repair && leader.is_some_and(|leader| leader != id) {
-            verdict.set_note(format!("{}: {}", why.subject, why.evidence));
+            findings.set_note(format!("{}: {}", why.subject, why.evidence));
         } else {
-            verdict.blocks.insert(0, why);
+            findings.blocks.insert(0, why);
         }
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// A coordinator exits when it cannot write, and then notifies nobody.
@@ -509,11 +509,11 @@ fn needs_by_device(
 }
 
 /// Adds a wait if the volume of the backup or of the installation is not reported.
-fn check_volumes_reported(host: &HostId, facts: &HostFacts, verdict: &mut GateVerdict) {
+fn check_volumes_reported(host: &HostId, facts: &HostFacts, findings: &mut Findings) {
     for purpose in [VolumePurpose::Backup, VolumePurpose::Installation] {
         if !facts.volumes.iter().any(|v| v.purpose == purpose) {
             let fact = format!("the free space on the {purpose} volume");
-            verdict.wait(GateInput::unknown_host_fact(
+            findings.wait(GateInput::unknown_host_fact(
                 host,
                 &fact,
                 "the host agent did not report it",
@@ -563,7 +563,7 @@ fn space_shortage(
 
 /// What is known to keep the target from starting with this configuration.
 pub(super) fn start_blockers(input: &GateInput<'_>) -> GateResult {
-    Ok(GateVerdict { blocks: known_problems::blockers(input), ..GateVerdict::default() })
+    Ok(Findings { blocks: known_problems::blockers(input), ..Findings::default() })
 }
 
 /// For display; packages are a few hundred MiB.
@@ -588,7 +588,7 @@ fn report_missing_package(
     input: &GateInput<'_>,
     host: &HostId,
     host_packages: &[PackageFacts],
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     let transfer_of =
         |file: &str| transfer_state(input.state, input.view, host, input.cluster, file);
@@ -601,7 +601,7 @@ fn report_missing_package(
 
     let Some((file, added, transfer)) = transfers.into_iter().next() else {
         let target = input.target;
-        verdict.block(Reason::new(
+        findings.block(Reason::new(
             Code::PackageMissing,
             host.to_string(),
             format!(
@@ -616,7 +616,7 @@ fn report_missing_package(
         ));
         return;
     };
-    report_transfer(input, host, file, added, transfer, verdict);
+    report_transfer(input, host, file, added, transfer, findings);
 }
 
 /// Adds to `verdict` how far the transfer of an added package to a host has come.
@@ -626,49 +626,49 @@ fn report_transfer(
     file: &str,
     added: &PackageRecord,
     transfer: TransferState,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     let subject = format!("{host}: {file}");
     let in_transit = |evidence: String, remedy: Remedy| {
         Reason::new(Code::PackageTravels, subject.clone(), evidence, remedy)
     };
     match transfer {
-        TransferState::InTransit { bytes } => verdict.wait(in_transit(
+        TransferState::InTransit { bytes } => findings.wait(in_transit(
             format!("{} of {} MiB are there", bytes / MIB, added.bytes.div_ceil(MIB)),
             Remedy::automatic("it comes automatically")
                 .then("`grayfin package list` shows how far it is"),
         )),
-        TransferState::Present => verdict.wait(in_transit(
+        TransferState::Present => findings.wait(in_transit(
             "it has just arrived and is read through next".to_owned(),
             "check again in a moment".into(),
         )),
-        TransferState::Stuck { why } => verdict.block(Reason::new(
+        TransferState::Stuck { why } => findings.block(Reason::new(
             Code::PackageMissing,
             subject,
             why,
             "fix that and it comes automatically; or put the file there yourself",
         )),
-        TransferState::OtherPlatform => verdict.block(Reason::new(
+        TransferState::OtherPlatform => findings.block(Reason::new(
             Code::PackageMissing,
             host.to_string(),
             format!("`{file}` is for another kind of processor than this host has"),
             "`grayfin package add` the one for this host too",
         )),
-        TransferState::NotNeeded => verdict.wait(in_transit(
+        TransferState::NotNeeded => findings.wait(in_transit(
             "it is not fetched: this host cannot be upgraded to it".to_owned(),
             "the other checks say why".into(),
         )),
         TransferState::Unknown
             if input.view.packages.transfer_state(host, input.cluster, file).is_none() =>
         {
-            verdict.wait(Reason::new(
+            findings.wait(Reason::new(
                 Code::AgentMissing,
                 subject,
                 "its host agent has not asked for packages",
                 "if this stays, see whether it is connected: `grayfin hosts`",
             ));
         }
-        TransferState::Unknown => verdict.wait(in_transit(
+        TransferState::Unknown => findings.wait(in_transit(
             "its host agent has just been told of it".to_owned(),
             Remedy::automatic("it comes automatically")
                 .then("`grayfin package list` shows how far it is"),

@@ -13,7 +13,7 @@ use grayfin_types::{
 };
 
 use crate::gates::{
-    GateInput, GateResult, GateVerdict, check_each_host, host_version,
+    Findings, GateInput, GateResult, check_each_host, host_version,
     software::{added_packages, check_package, package_of, transfer_state},
 };
 
@@ -62,13 +62,13 @@ fn is_superseded(input: &GateInput<'_>, archive: &PluginArchiveName) -> bool {
 }
 
 pub(in crate::gates) fn package_and_archives(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = check_package(input);
-    check_arrival(input, &mut verdict);
-    Ok(verdict)
+    let mut findings = check_package(input);
+    check_arrival(input, &mut findings);
+    Ok(findings)
 }
 
 /// Adds to `verdict` which archives are not on their hosts yet.
-fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
+fn check_arrival(input: &GateInput<'_>, findings: &mut Findings) {
     for (_, Package { file, .. }) in archives(input) {
         for host in input.hosts {
             let subject = format!("{host}: {file}");
@@ -80,7 +80,7 @@ fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
                 TransferState::InTransit { .. } => {
                     let remedy = Remedy::automatic("it comes automatically")
                         .then("`grayfin package list` shows how far it is");
-                    verdict.wait(Reason::new(
+                    findings.wait(Reason::new(
                         Code::PackageTravels,
                         subject,
                         "it is on its way",
@@ -90,9 +90,9 @@ fn check_arrival(input: &GateInput<'_>, verdict: &mut GateVerdict) {
                 TransferState::Stuck { why } => {
                     let remedy =
                         "fix that and it comes automatically; or put the file there yourself";
-                    verdict.block(Reason::new(Code::PackageMissing, subject, why, remedy));
+                    findings.block(Reason::new(Code::PackageMissing, subject, why, remedy));
                 }
-                TransferState::Unknown => verdict.wait(Reason::new(
+                TransferState::Unknown => findings.wait(Reason::new(
                     Code::AgentMissing,
                     subject,
                     "its host agent has not asked for it",
@@ -161,8 +161,8 @@ fn plugin_dir_name(plugin: &str) -> &str {
 
 /// Checks that every plugin in use fits the server's version. A restart installs nothing, but a
 /// plugin may have been replaced on disk, or newly set to be preloaded.
-fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
-    check_each_host(input, |host, facts, verdict| {
+fn restarted_plugins(input: &GateInput<'_>) -> Findings {
+    check_each_host(input, |host, facts, findings| {
         let target = input.target_of(host);
         let preloaded = facts.preloaded_plugins.iter().map(String::as_str);
         let loaded = facts
@@ -184,7 +184,7 @@ fn restarted_plugins(input: &GateInput<'_>) -> GateVerdict {
                 let evidence = format!(
                     "a node would load it, but it is for {version}, and the server is {target}"
                 );
-                verdict.block(Reason::new(
+                findings.block(Reason::new(
                     Code::PluginMismatch,
                     format!("{host}: {name}"),
                     evidence,
@@ -202,7 +202,7 @@ pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
         return Ok(restarted_plugins(input));
     }
 
-    Ok(check_each_host(input, |host, facts, verdict| {
+    Ok(check_each_host(input, |host, facts, findings| {
         if let Observed::Unknown(why) = &facts.plugins {
             return Err(GateInput::unknown_host_fact(host, "the list of plugins", why));
         }
@@ -218,7 +218,7 @@ pub(in crate::gates) fn plugins(input: &GateInput<'_>) -> GateResult {
         for (name, version) in mismatched_plugins(input, host, facts) {
             let names_version = !version.is_empty();
             if is_inspected || names_version {
-                verdict.block(mismatch_reason(input, host, package, name, version));
+                findings.block(mismatch_reason(input, host, package, name, version));
             }
         }
         Ok(())

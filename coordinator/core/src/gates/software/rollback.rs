@@ -25,9 +25,9 @@ pub(crate) fn require_record(state: &State, cluster: &ClusterId) -> Result<Upgra
 
 pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
     let record = require_record(input.state, input.cluster)?;
-    let mut verdict = check_each_host(input, |host, facts, verdict| {
+    let mut findings = check_each_host(input, |host, facts, findings| {
         if let Some(evidence) = version_problem(&record, &host_version(input.state, host, facts)?) {
-            verdict.block(Reason::new(
+            findings.block(Reason::new(
                 Code::RollbackRefused,
                 host.as_str(),
                 evidence,
@@ -39,14 +39,14 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
 
     for check in REQUIRED_CHECKS.map(Gate::name).into_iter().filter(|it| input.is_overridden(*it)) {
         let evidence = "a rollback needs this check to notice missing chunks";
-        verdict.block(Reason::new(
+        findings.block(Reason::new(
             Code::RollbackRefused,
             check,
             evidence,
             "leave this override out",
         ));
     }
-    verdict.blocks.extend(running_fleet_reason(input));
+    findings.blocks.extend(running_fleet_reason(input));
 
     let is_confirmed = input.rollback.is_some_and(|it| it.vendor_confirmation().is_some());
     let is_newer = |host: &HostId| {
@@ -58,12 +58,12 @@ pub(in crate::gates) fn rollback(input: &GateInput<'_>) -> GateResult {
     let newer_hosts: Vec<HostId> = input.hosts.iter().filter(|it| is_newer(it)).cloned().collect();
     // Send the operator to the vendor only if this check refuses nothing else: no confirmation
     // would lift those refusals.
-    if verdict.blocks.is_empty() && record.needs_vendor(&newer_hosts) && !is_confirmed {
-        verdict.block(unconfirmed_reason(input, &record, &newer_hosts));
+    if findings.blocks.is_empty() && record.needs_vendor(&newer_hosts) && !is_confirmed {
+        findings.block(unconfirmed_reason(input, &record, &newer_hosts));
     }
 
-    verdict.note = newer_hosts_note(input, &record).map(Note::remark);
-    Ok(verdict)
+    findings.note = newer_hosts_note(input, &record).map(Note::remark);
+    Ok(findings)
 }
 
 /// Names the hosts that the rollback of a failed host leaves on the newer version.

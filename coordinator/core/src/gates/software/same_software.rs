@@ -19,16 +19,16 @@ use crate::{
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(in crate::gates) fn same_software(input: &GateInput<'_>) -> GateResult {
-    Ok(check_each_host(input, |host, facts, verdict| {
+    Ok(check_each_host(input, |host, facts, findings| {
         let unidentified =
             unidentified_executable(facts).filter(|_| input.phase == GatePhase::Start);
         let reason = unidentified
             .or_else(|| newer_than_planned(input, host, facts))
             .or_else(|| drift_reason(input, host, facts));
         if let Some(reason) = reason {
-            verdict.block_at_start(input, reason);
+            findings.block_at_start(input, reason);
         } else if facts.has_software_drift() {
-            verdict.set_note("replaced files are accepted, without an undo".to_owned());
+            findings.set_note("replaced files are accepted, without an undo".to_owned());
         }
         Ok(())
     }))

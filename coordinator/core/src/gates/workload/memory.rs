@@ -20,7 +20,7 @@ use grayfin_types::{
 };
 
 use crate::gates::{
-    Gate, GateInput, GatePhase, GateResult, GateVerdict, Note, check_each_host, evidence,
+    Findings, Gate, GateInput, GatePhase, GateResult, Note, check_each_host, evidence,
     remedies::accept_loss_remedy,
     workload::{
         object_lists::{self, Field, objects},
@@ -30,26 +30,26 @@ use crate::gates::{
 
 pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
     let consent = consent(input);
-    let mut verdict = check_each_host(input, |host, facts, verdict| {
+    let mut findings = check_each_host(input, |host, facts, findings| {
         if input.phase != GatePhase::After {
-            check_at_risk(input, facts, consent.as_deref(), verdict);
+            check_at_risk(input, facts, consent.as_deref(), findings);
         }
         ensure_listed(input, host, facts)
     });
 
     if input.phase != GatePhase::After {
-        verdict.blocks.extend(row_loss::refusal(input));
+        findings.blocks.extend(row_loss::refusal(input));
     }
     if input.phase == GatePhase::Start {
-        verdict.list_all();
+        findings.list_all();
     } else if input.phase == GatePhase::After {
         let restored = evidence::verdict(input, Gate::MemoryLoss);
-        verdict.blocks.extend(restored.blocks);
-        verdict.waits.splice(..0, restored.waits);
+        findings.blocks.extend(restored.blocks);
+        findings.waits.splice(..0, restored.waits);
     }
-    verdict.note = check_note(input, consent.as_deref());
-    pipelines::check_graph_state(input, &mut verdict);
-    Ok(verdict)
+    findings.note = check_note(input, consent.as_deref());
+    pipelines::check_graph_state(input, &mut findings);
+    Ok(findings)
 }
 
 /// Fails if the host's list may lack objects.
@@ -129,7 +129,7 @@ fn check_at_risk(
     input: &GateInput<'_>,
     facts: &HostFacts,
     consent: Option<&ObjectList>,
-    verdict: &mut GateVerdict,
+    findings: &mut Findings,
 ) {
     // The host agent waits for young jobs just before the stop. By then they have other IDs.
     let objects =
@@ -138,7 +138,7 @@ fn check_at_risk(
     let is_expected = |it| is_expected(it, consent) || expected_jobs.contains(&it.loss_name());
     for object in objects.filter(|it| !is_expected(it)) {
         if !check_rule("loss-accepted", input.accepted_losses.contains(&object.loss_name())) {
-            verdict.block_at_start(input, at_risk_reason(input, object));
+            findings.block_at_start(input, at_risk_reason(input, object));
         }
     }
 }

@@ -14,9 +14,7 @@ use grayfin_types::{
 
 use crate::{
     advice::failures::unfinished_soak,
-    gates::{
-        Gate, GateInput, GatePhase, GateResult, GateVerdict, Note, remedies::accept_loss_remedy,
-    },
+    gates::{Findings, Gate, GateInput, GatePhase, GateResult, Note, remedies::accept_loss_remedy},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -234,23 +232,23 @@ fn unread_state_note(pipeline: &Pipeline) -> String {
 }
 
 /// Waits for the pipelines of one kind that worked before and do not now, or are unconfirmed.
-fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
-    let mut verdict = GateVerdict::default();
+fn judge(input: &GateInput<'_>, kind: Kind) -> Findings {
+    let mut findings = Findings::default();
     let pipelines = match kind.read(input) {
         Ok(pipelines) => pipelines,
         Err(why) => {
-            verdict.note = Some(Note::not_judged(why));
-            return verdict;
+            findings.note = Some(Note::not_judged(why));
+            return findings;
         }
     };
 
     if input.phase == GatePhase::Start {
-        verdict.note = plan_notes(input, kind).into_iter().next();
-        return verdict;
+        findings.note = plan_notes(input, kind).into_iter().next();
+        return findings;
     }
     if input.hosts.iter().any(|host| input.is_repair(host)) {
-        verdict.note = Some(Note::not_judged("a repair does not wait for it"));
-        return verdict;
+        findings.note = Some(Note::not_judged("a repair does not wait for it"));
+        return findings;
     }
 
     for (id, health) in kind
@@ -258,7 +256,7 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
         .into_iter()
         .filter(|(_, it)| *it != Some(&PipelineHealth::Unconfirmed))
     {
-        verdict.wait(regression_reason(input, id, health));
+        findings.wait(regression_reason(input, id, health));
     }
 
     // An unconfirmed pipeline is awaited before a host, so that it can be judged afterwards. In a
@@ -273,9 +271,9 @@ fn judge(input: &GateInput<'_>, kind: Kind) -> GateVerdict {
     for pipeline in
         pipelines.iter().filter(|it| it.health == PipelineHealth::Unconfirmed).filter(is_awaited)
     {
-        verdict.wait(unconfirmed_reason(input, &pipeline.id));
+        findings.wait(unconfirmed_reason(input, &pipeline.id));
     }
-    verdict
+    findings
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
@@ -287,11 +285,11 @@ pub(in crate::gates) fn replication(input: &GateInput<'_>) -> GateResult {
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all checks")]
 pub(in crate::gates) fn stream_graphs(input: &GateInput<'_>) -> GateResult {
     if input.kind.controls_nodes() {
-        let mut verdict = judge(input, Kind::Graphs);
+        let mut findings = judge(input, Kind::Graphs);
         if let Some(reason) = orca_off_reason(input) {
-            verdict.block_at_start(input, reason);
+            findings.block_at_start(input, reason);
         }
-        return Ok(verdict);
+        return Ok(findings);
     }
 
     let names = Vec::from_iter(volatile_graphs(input).map(quoted)).join(", ");
@@ -301,7 +299,7 @@ pub(in crate::gates) fn stream_graphs(input: &GateInput<'_>) -> GateResult {
              state: {names}"
         )
     });
-    Ok(GateVerdict { note: note.map(Note::remark), ..GateVerdict::default() })
+    Ok(Findings { note: note.map(Note::remark), ..Findings::default() })
 }
 
 /// The nodes on which an upgrade must keep Orca on, each with its setting if that is known. A
@@ -380,7 +378,7 @@ fn volatile_graphs<'a>(input: &GateInput<'a>) -> impl Iterator<Item = &'a str> {
 
 /// The part of `memory-loss` that reports stream graphs whose state a restart would lose. It does
 /// not hold back a host under repair.
-pub(in crate::gates) fn check_graph_state(input: &GateInput<'_>, verdict: &mut GateVerdict) {
+pub(in crate::gates) fn check_graph_state(input: &GateInput<'_>, findings: &mut Findings) {
     if input.phase == GatePhase::After || input.host().is_some_and(|host| input.is_repair(host)) {
         return;
     }
@@ -392,7 +390,7 @@ pub(in crate::gates) fn check_graph_state(input: &GateInput<'_>, verdict: &mut G
         let accept = accept_loss_remedy(input, &name);
         let evidence = "this stream graph holds state, and no checkpoint of it has succeeded: a \
                         restart loses its state";
-        verdict.block_at_start(
+        findings.block_at_start(
             input,
             Reason::new(
                 Code::MemoryLoss,

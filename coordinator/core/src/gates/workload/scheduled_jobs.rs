@@ -14,7 +14,7 @@ use crate::{
         windows::{WindowFit, next_opening, with_margin},
     },
     forecast::{Forecast, downtime_ms},
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, Note},
+    gates::{Findings, Gate, GateInput, GatePhase, GateResult, Note},
 };
 
 /// A gap that is to be waited for also needs time for the grant.
@@ -87,20 +87,18 @@ fn unjudged_note(input: &GateInput<'_>, hosts: &[HostId]) -> Option<String> {
 /// No scheduled job of the host is due during its predicted downtime, except very frequent ones.
 pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
     let (Some(rollout), Some(host)) = (input.rollout, input.host()) else {
-        return Ok(GateVerdict::default());
+        return Ok(Findings::default());
     };
     // A failed or partly down host waits for no job: it blocks all others until it is up again.
     if input.is_repair(host) || input.has_exited_data_nodes(host) {
-        return Ok(GateVerdict::excused());
+        return Ok(Findings::excused());
     }
 
-    let mut verdict = GateVerdict {
-        note: unjudged_note(input, input.hosts).map(Note::skip),
-        ..GateVerdict::default()
-    };
+    let mut findings =
+        Findings { note: unjudged_note(input, input.hosts).map(Note::skip), ..Findings::default() };
     let workload = input.workload(host).filter(|it| !it.jobs.is_empty());
     let (Some(workload), Some(host_plan)) = (workload, rollout.plan.host(host)) else {
-        return Ok(verdict);
+        return Ok(findings);
     };
 
     // The forecast counts from the grant of the lock, so the time since then is subtracted. A gap
@@ -125,9 +123,9 @@ pub(in crate::gates) fn jobs_due(input: &GateInput<'_>) -> GateResult {
             continue;
         };
 
-        verdict.wait(job_due_reason(input, host, job, at_ms, remaining_ms));
+        findings.wait(job_due_reason(input, host, job, at_ms, remaining_ms));
     }
-    Ok(verdict)
+    Ok(findings)
 }
 
 /// How long a host that asks for its first permit has had its lock; 0 in the other phases.

@@ -17,8 +17,8 @@ use grayfin_types::{
 
 use crate::{
     advice::failures::unfinished_soak,
-    gates::{self, Gate, GateInput, GatePhase, GateResult, GateVerdict, REASONS_MAX},
-    state::{FailedHost, HostRun, Rollout, State, verdicts::verdict},
+    gates::{self, Findings, Gate, GateInput, GatePhase, GateResult, REASONS_MAX},
+    state::{FailedHost, HostRun, Rollout, State, code_policy::code_policy},
     view::View,
 };
 
@@ -82,13 +82,13 @@ impl<'a> Traffic<'a> {
     /// The record of a host whose own nodes have crashed, or have failed queries or writes.
     fn own_failure(self, facts: &HostFacts) -> Option<&'a FailedHost> {
         self.state.failed_host(self.cluster, &facts.host).filter(|record| {
-            record.codes.iter().any(|code| verdict(*code).withdraws_host())
+            record.codes.iter().any(|code| code_policy(*code).withdraws_host())
                 && facts.nodes.iter().any(|it| record.nodes.contains(&it.spec.alias))
         })
     }
 
     /// Whether a host should be admitted to the load balancer or withdrawn; `None` for no change.
-    fn verdict(self, facts: &'a HostFacts) -> Option<TrafficHook> {
+    fn due_hook(self, facts: &'a HostFacts) -> Option<TrafficHook> {
         let host = &facts.host;
         if self.run(host).is_some_and(is_at_work) {
             return None;
@@ -132,7 +132,7 @@ impl<'a> Traffic<'a> {
         };
         // A failure during a halt is recorded only at the abort, so look at the waits too.
         let is_failing = |why: &Reason| {
-            verdict(why.code).fails_clients()
+            code_policy(why.code).fails_clients()
                 && facts.nodes.iter().any(|it| why.is_about(&it.spec.alias))
         };
 
@@ -190,7 +190,7 @@ impl<'a> Traffic<'a> {
 
         self.hosts().filter(|facts| facts.host != *host).any(|facts| {
             is_admitted(facts)
-                && self.verdict(facts) != Some(TrafficHook::Withdraw)
+                && self.due_hook(facts) != Some(TrafficHook::Withdraw)
                 && !self.run(&facts.host).is_some_and(is_at_work)
                 && facts.nodes.iter().any(serves)
         })
@@ -200,7 +200,7 @@ impl<'a> Traffic<'a> {
     pub(crate) fn request(self, host: &HostId) -> Option<TrafficRequest> {
         let facts = &self.view.facts(host, self.cluster)?.value;
         let traffic = facts.traffic.as_ref()?;
-        let hook = self.verdict(facts).filter(|hook| traffic.state != hook.final_state())?;
+        let hook = self.due_hook(facts).filter(|hook| traffic.state != hook.final_state())?;
         let may_run = match hook {
             TrafficHook::Admit => true,
             TrafficHook::Withdraw => traffic.has_withdraw_hook && self.is_served_without(host),
@@ -260,7 +260,7 @@ impl<'a> Traffic<'a> {
     pub(crate) fn note(self, facts: &'a HostFacts) -> Option<Reason> {
         let host = &facts.host;
         let traffic = facts.traffic.as_ref()?;
-        let verdict = self.verdict(facts);
+        let verdict = self.due_hook(facts);
         let next_step = || {
             if verdict == Some(TrafficHook::Withdraw)
                 || self.state.failed_host(self.cluster, host).is_some()
@@ -353,24 +353,24 @@ pub(in crate::gates) fn has_hooks(input: &GateInput<'_>) -> bool {
 pub(in crate::gates) fn admitted(input: &GateInput<'_>) -> GateResult {
     let next_host = input.host().filter(|_| input.phase == GatePhase::Grant);
     if next_host.is_some_and(|host| input.is_repair(host)) {
-        return Ok(GateVerdict::excused());
+        return Ok(Findings::excused());
     }
 
     let traffic = Traffic::of(input);
-    let mut verdict = GateVerdict::default();
+    let mut findings = Findings::default();
     let other_hosts = || traffic.hosts().filter(|it| Some(&it.host) != next_host);
 
     // Wait for each host whose hook `admit` is due.
     for facts in other_hosts() {
-        if !is_admitted(facts) && traffic.verdict(facts) == Some(TrafficHook::Admit) {
-            verdict.waits.extend(facts.traffic.iter().map(|it| admit_reason(&facts.host, it)));
+        if !is_admitted(facts) && traffic.due_hook(facts) == Some(TrafficHook::Admit) {
+            findings.waits.extend(facts.traffic.iter().map(|it| admit_reason(&facts.host, it)));
         }
     }
 
     // Stop the next host only if another one with data or compute nodes gets traffic.
     let other_backends = || other_hosts().filter(|facts| workers(facts).next().is_some());
-    if next_host.is_some() && verdict.waits.is_empty() && !other_backends().any(is_admitted) {
-        verdict.waits.extend(other_backends().filter_map(|facts| traffic.note(facts)));
+    if next_host.is_some() && findings.waits.is_empty() && !other_backends().any(is_admitted) {
+        findings.waits.extend(other_backends().filter_map(|facts| traffic.note(facts)));
     }
-    Ok(verdict)
+    Ok(findings)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
     gates::new_version::latency::{Speed, judge},
-    state::{commands::ControlAction, verdicts::verdict},
+    state::{code_policy::code_policy, commands::ControlAction},
 };
 use grayfin_types::{
     Code,
@@ -71,7 +71,10 @@ fn a_wait_beyond_the_recovery_timeout_halts_and_blames_the_version() {
     (world.policy.recover_timeout_ms, world.reads) = (30_000, ReadProber::new(new_is_slow));
     assert!(world.start(&request(CANARY)).ready);
     let why = world.until_halted();
-    assert_eq!((why.code, verdict(why.code).stops_fleet_rollout(false)), (Code::NodeSlow, true));
+    assert_eq!(
+        (why.code, code_policy(why.code).stops_fleet_rollout(false)),
+        (Code::NodeSlow, true)
+    );
     assert_eq!(why.remedy, REPAIR);
 }
 

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     gates::failures,
-    state::{commands::ControlAction, verdicts::verdict},
+    state::{code_policy::code_policy, commands::ControlAction},
     status_view::{hosts::explain, impact},
 };
 use grayfin_types::{
@@ -60,7 +60,7 @@ fn a_version_that_serves_nobody_halts_after_one_host_however_short_the_soak() {
         let why = world.until_halted();
         assert_eq!((why.code, why.subject.as_str()), (Code::NotServing, "node2"));
         assert_eq!(why.evidence, "queries through this upgraded data node fail: no such table");
-        assert!(verdict(why.code).stops_fleet_rollout(false));
+        assert!(code_policy(why.code).stops_fleet_rollout(false));
         assert_eq!(world.granted(), [host(2)]);
         let rollout = &world.state.rollouts[&world.id];
         assert!(impact::for_rollout(&world.state, &world.view, rollout, world.now_ms).urgent);

@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd,
-    state::{commands::ControlAction, verdicts::verdict},
+    state::{code_policy::code_policy, commands::ControlAction},
     status_view::join_alike,
 };
 use grayfin_types::{
@@ -49,7 +49,7 @@ fn a_quick_restart_of_any_role_halts_a_paused_rollout_under_the_next_coordinator
         let why = world.until_halted();
         assert_eq!((why.code, why.subject.as_str()), (Code::NodeExited, node));
         assert!(why.evidence.ends_with("of db2, and was started again"), "{why:?}");
-        assert!(verdict(why.code).stops_fleet_rollout(false));
+        assert!(code_policy(why.code).stops_fleet_rollout(false));
         assert_eq!(world.granted(), [host(2)]);
         assert_eq!(world.screen().hosts[0].step, "done, node exits: 1");
     }

@@ -1,6 +1,6 @@
 //! An upgraded data node that refuses writes stops the rollout (S7). The order of hosts is db2, db3, db1.
 
-use grayfin_coordinator_core::state::{commands::ControlAction, verdicts::verdict};
+use grayfin_coordinator_core::state::{code_policy::code_policy, commands::ControlAction};
 use grayfin_types::{
     CanaryState, Code, RolloutId,
     health::HealthLevel,
@@ -33,7 +33,7 @@ fn a_node_that_reads_but_refuses_writes_halts_after_one_host_under_any_coordinat
     let why = world.until_halted();
     assert_eq!((why.code, why.subject.as_str()), (Code::WritesRefused, "node2"));
     assert_eq!(
-        (verdict(why.code).stops_fleet_rollout(false), world.granted()),
+        (code_policy(why.code).stops_fleet_rollout(false), world.granted()),
         (true, vec![host(2)])
     );
     assert_eq!(world.screen().comparison.unwrap().rows[0].result, "refuses writes");

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::state::{
     CheckVerdict,
+    code_policy::{Recording, code_policy},
     commands::ControlAction,
-    verdicts::{Recording, verdict},
 };
 use grayfin_types::{
     Code, NodeAlias,
@@ -326,7 +326,7 @@ fn take_printed_way(
 #[test]
 fn the_printed_commands_lead_out_of_every_row_of_the_table() {
     let of_steps = |code: &&Code| {
-        verdict(**code).failure.is_some_and(|it| {
+        code_policy(**code).failure.is_some_and(|it| {
             ![Recording::AtOnce, Recording::AtHalt, Recording::AfterReadBack]
                 .contains(&it.recording)
         })

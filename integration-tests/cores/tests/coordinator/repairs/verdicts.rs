@@ -1,12 +1,14 @@
 //! The table of verdicts, code by code.
 
-use grayfin_coordinator_core::state::verdicts::{Cause, FleetStop, Recording, Verdict, verdict};
+use grayfin_coordinator_core::state::code_policy::{
+    Cause, CodePolicy, FleetStop, Recording, code_policy,
+};
 use grayfin_types::Code;
 
 use crate::repairs::halts::needs_consent;
 
-fn codes(matches: impl Fn(Verdict) -> bool) -> String {
-    let found = Code::ALL.iter().filter(|code| matches(verdict(**code)));
+fn codes(matches: impl Fn(CodePolicy) -> bool) -> String {
+    let found = Code::ALL.iter().filter(|code| matches(code_policy(**code)));
     Vec::from_iter(found.map(|code| format!("{code:?}"))).join(" ")
 }
 
@@ -21,7 +23,7 @@ fn the_verdicts_that_stored_commands_depend_on_are_pinned() {
     );
     assert_eq!(recorded(Recording::AtHalt), "NotServing WritesRefused SiteCheckFailed");
     assert_eq!(recorded(Recording::AtAbort), "NodeSlow NodeHung SubscriptionFails WritesFail");
-    assert_eq!(codes(Verdict::fails_clients), "NotServing WritesRefused");
+    assert_eq!(codes(CodePolicy::fails_clients), "NotServing WritesRefused");
     assert_eq!(
         codes(|it| it.is_probe_result),
         "NodeExited NotServing LastServing NodeSlow WritesRefused SiteCheckFailed SubscriptionFails \
@@ -46,10 +48,10 @@ fn after_any_halt_the_same_start_needs_consent_unless_the_row_names_another_caus
     let is_seen = |code: &&Code| {
         [Recording::AtOnce, Recording::AfterReadBack]
             .iter()
-            .any(|it| verdict(**code).is_recorded(*it))
+            .any(|it| code_policy(**code).is_recorded(*it))
     };
     for code in Code::ALL.iter().filter(|code| !is_seen(code)) {
-        let row = verdict(*code);
+        let row = code_policy(*code);
         let expected = match row.cause {
             Cause::Node | Cause::Unknown => true,
             Cause::Site | Cause::Own | Cause::Wait => false,

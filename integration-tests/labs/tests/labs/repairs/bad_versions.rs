@@ -271,7 +271,7 @@ async fn a_good_version_beside_busy_loops_raises_no_alarm() {
         }
         let is_alarmed = |status: &RolloutStatus| {
             status.waiting.iter().any(|why| {
-                grayfin_coordinator_core::state::verdicts::verdict(why.code).is_probe_result
+                grayfin_coordinator_core::state::code_policy::code_policy(why.code).is_probe_result
             })
         };
         let status =

@@ -80,7 +80,7 @@ pub struct FailureRule {
 /// A row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent columns of a table")]
-pub struct Verdict {
+pub struct CodePolicy {
     pub cause: Cause,
     pub urgency: Urgency,
     /// `None` if it fails nothing.
@@ -112,8 +112,8 @@ const fn blameless(
     urgency: Urgency,
     wait_class: WaitClass,
     fleet_stop: FleetStop,
-) -> Verdict {
-    Verdict {
+) -> CodePolicy {
+    CodePolicy {
         cause,
         urgency,
         failure: None,
@@ -130,28 +130,28 @@ const fn blameless(
     }
 }
 
-const fn unknown(check: Gate, urgency: Urgency, wait_class: WaitClass) -> Verdict {
+const fn unknown(check: Gate, urgency: Urgency, wait_class: WaitClass) -> CodePolicy {
     let failure = Some(FailureRule { recording: AtAbortOfHalt, check });
-    Verdict { failure, ..blameless(Cause::Unknown, urgency, wait_class, AfterStart) }
+    CodePolicy { failure, ..blameless(Cause::Unknown, urgency, wait_class, AfterStart) }
 }
 
-const fn node(check: Gate, urgency: Urgency, wait_class: WaitClass) -> Verdict {
-    Verdict { cause: Cause::Node, fleet_stop: Always, ..unknown(check, urgency, wait_class) }
+const fn node(check: Gate, urgency: Urgency, wait_class: WaitClass) -> CodePolicy {
+    CodePolicy { cause: Cause::Node, fleet_stop: Always, ..unknown(check, urgency, wait_class) }
 }
 
-const fn site(urgency: Urgency, wait_class: WaitClass) -> Verdict {
+const fn site(urgency: Urgency, wait_class: WaitClass) -> CodePolicy {
     blameless(Cause::Site, urgency, wait_class, Never)
 }
 
-const fn own(urgency: Urgency, wait_class: WaitClass) -> Verdict {
+const fn own(urgency: Urgency, wait_class: WaitClass) -> CodePolicy {
     blameless(Cause::Own, urgency, wait_class, AfterStart)
 }
 
-const fn wait(urgency: Urgency, wait_class: WaitClass) -> Verdict {
+const fn wait(urgency: Urgency, wait_class: WaitClass) -> CodePolicy {
     blameless(Cause::Wait, urgency, wait_class, AfterStart)
 }
 
-impl Verdict {
+impl CodePolicy {
     const fn recorded(mut self, recording: Recording) -> Self {
         if let Some(rule) = &mut self.failure {
             rule.recording = recording;
@@ -239,7 +239,7 @@ impl Verdict {
 
 /// Each row names the code's cause, its urgency and the class of its wait.
 #[expect(clippy::too_many_lines, reason = "one table, grouped by cause")]
-pub const fn verdict(code: Code) -> Verdict {
+pub const fn code_policy(code: Code) -> CodePolicy {
     match code {
         // An upgraded node does not work.
         Code::NodeExited => node(Gate::StaysUp, CanWait, Person).recorded(AtOnce).probed(),
