@@ -17,7 +17,7 @@ const WARNINGS_SHOWN_MAX: usize = 3;
 /// Every reason for which something may go unchecked without holding a rollout back (S9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Exemption {
+pub enum SkipReason {
     CanaryOff,
     NoCanaryRows,
     NoCanaryTable,
@@ -44,7 +44,7 @@ pub enum Exemption {
     Other,
 }
 
-impl Exemption {
+impl SkipReason {
     pub const fn describe(self) -> &'static str {
         match self {
             Self::CanaryOff => "the canary is off",
@@ -91,7 +91,7 @@ pub struct Caveats {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub script_warnings: BTreeSet<String>,
     /// The checks that could not judge everything in a soak, by reason.
-    pub not_checked: BTreeMap<Exemption, BTreeSet<String>>,
+    pub not_checked: BTreeMap<SkipReason, BTreeSet<String>>,
     /// In a rollback: the edits that its upgrade has replaced.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub replaced_edits: BTreeSet<ReplacedEdits>,

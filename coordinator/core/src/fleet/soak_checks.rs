@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_types::{ClusterId, caveats::Exemption, fleet::ClusterState, plan::CanarySpec};
+use grayfin_types::{ClusterId, caveats::SkipReason, fleet::ClusterState, plan::CanarySpec};
 
 use crate::{
     health::{
@@ -103,7 +103,7 @@ fn is_decided(health: &Health<'_>) -> bool {
         })
 }
 
-fn lasting_exemption(row: &ServingNode<'_>) -> Option<Exemption> {
+fn lasting_exemption(row: &ServingNode<'_>) -> Option<SkipReason> {
     let ProbeState::NotChecked(why) = row.queries else { return None };
-    matches!(why, Exemption::CanaryOff | Exemption::NoCanaryTable).then_some(why)
+    matches!(why, SkipReason::CanaryOff | SkipReason::NoCanaryTable).then_some(why)
 }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use grayfin_types::{
     ClusterId, Code,
-    caveats::Exemption,
+    caveats::SkipReason,
     fleet::{
         ClusterInfo, ClusterState, ClusterStatus, FleetOverview, FleetRolloutState,
         FleetRolloutStatus, WaveState, WaveStatus, WindowStatus,
@@ -234,9 +234,9 @@ impl FleetRolloutView<'_> {
     }
 
     /// Why the nodes of a cluster are not queried in its wave's soak.
-    fn why_unchecked(&self, cluster: &ClusterId) -> Option<Exemption> {
+    fn why_unchecked(&self, cluster: &ClusterId) -> Option<SkipReason> {
         if self.fleet_rollout.options.canary == CanarySpec::Off {
-            return Some(Exemption::CanaryOff);
+            return Some(SkipReason::CanaryOff);
         }
         self.view.fleet.soak_checks.get(cluster)?.not_checked
     }

@@ -5,10 +5,10 @@ use grayfin_types::serving::ProbeSnapshot;
 use crate::gates::{
     GateInput,
     evidence::{subscriptions, writes::write_results},
-    new_version::serving::{Unjudged, probed_nodes},
+    new_version::serving::{Skipped, probed_nodes},
 };
 
-pub(crate) fn snapshot(input: &GateInput<'_>) -> Result<ProbeSnapshot, Unjudged> {
+pub(crate) fn snapshot(input: &GateInput<'_>) -> Result<ProbeSnapshot, Skipped> {
     let mut snapshot = ProbeSnapshot::default();
     let writes = write_results(input).ok();
     for node in probed_nodes(input)? {

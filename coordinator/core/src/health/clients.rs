@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, NodeAlias,
-    caveats::Exemption,
+    caveats::SkipReason,
     ids::NodeRole,
     plan::CanarySpec,
     serving::{ProbeResults, ReadFacts},
@@ -20,7 +20,7 @@ use crate::{
         evidence::{standing::StandingFailure, writes::write_results},
         new_version::{
             latency::{Speed, current_speeds},
-            serving::Unjudged,
+            serving::Skipped,
         },
         snapshot,
     },
@@ -51,7 +51,7 @@ pub(crate) enum ProbeState {
     FailedEarlier,
     /// Its latest result is old or bad, but confirms no failure.
     Suspect,
-    NotChecked(Exemption),
+    NotChecked(SkipReason),
 }
 
 impl ProbeState {
@@ -208,7 +208,7 @@ impl<'a> ClientTable<'a> {
 }
 
 /// The latest results of a probe, or why there are none.
-type Results<'a> = Result<&'a BTreeMap<NodeAlias, ProbeResults>, Exemption>;
+type Results<'a> = Result<&'a BTreeMap<NodeAlias, ProbeResults>, SkipReason>;
 
 struct NodeJudge<'a, 'f> {
     state: &'a State,
@@ -235,10 +235,10 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         let input = latest
             .map(|it| GateInput::for_rollout(state, view, it, GatePhase::Grant, None, now_ms));
         let writes = match input.as_ref().map(write_results) {
-            Some(Ok(_)) if latest.is_some_and(Rollout::do_probes_rest) => Err(Exemption::Resting),
+            Some(Ok(_)) if latest.is_some_and(Rollout::do_probes_rest) => Err(SkipReason::Resting),
             Some(Ok(results)) => Ok(results),
-            Some(Err(Unjudged::Never(why))) => Err(why),
-            Some(Err(Unjudged::NotYet(_))) | None => Err(Exemption::NotProbed),
+            Some(Err(Skipped::Never(why))) => Err(why),
+            Some(Err(Skipped::NotYet(_))) | None => Err(SkipReason::NotProbed),
         };
 
         let leaderless_ms = view.clusters.get(cluster).and_then(|it| it.leaderless_ms);
@@ -298,7 +298,7 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         let alias = &node.spec.alias;
         let results = results.and_then(|all| {
             let results = all.get(alias).filter(|it| !it.is_empty() && node.state == NodeState::Up);
-            results.ok_or(Exemption::NotProbed)
+            results.ok_or(SkipReason::NotProbed)
         });
         // The writer probes no node while it retries a batch, so its results grow old.
         let is_current = fault != ClientFault::Writes || self.facts.do_writes_work();
@@ -480,11 +480,11 @@ fn read_results<'a>(
     };
     let active = state.active_rollout(cluster);
     match facts.observed.and_then(|it| it.reads.known()).filter(counts) {
-        Some(reads) if reads.lacks_table => Err(Exemption::NoCanaryTable),
+        Some(reads) if reads.lacks_table => Err(SkipReason::NoCanaryTable),
         Some(reads) => Ok(&reads.nodes),
-        None if active.is_none() && facts.observed.is_none() => Err(Exemption::NotProbed),
-        None if state.queried_canary(cluster) == CanarySpec::Off => Err(Exemption::CanaryOff),
-        None if active.is_some_and(Rollout::do_probes_rest) => Err(Exemption::Resting),
-        None => Err(Exemption::NotProbed),
+        None if active.is_none() && facts.observed.is_none() => Err(SkipReason::NotProbed),
+        None if state.queried_canary(cluster) == CanarySpec::Off => Err(SkipReason::CanaryOff),
+        None if active.is_some_and(Rollout::do_probes_rest) => Err(SkipReason::Resting),
+        None => Err(SkipReason::NotProbed),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use grayfin_types::{
     ClusterId, NodeAlias,
-    caveats::Exemption,
+    caveats::SkipReason,
     health::{ClusterHealth, HealthLevel},
     ids::NodeRole,
     text::quoted,
@@ -149,10 +149,10 @@ impl Health<'_> {
     }
 
     /// Why a node that is up has no result of this probe.
-    fn gap(&self, probe: fn(&ServingNode<'_>) -> Option<ProbeState>) -> Option<Exemption> {
+    fn gap(&self, probe: fn(&ServingNode<'_>) -> Option<ProbeState>) -> Option<SkipReason> {
         self.clients.up_nodes().filter_map(probe).find_map(|state| match state {
             ProbeState::NotChecked(why) => Some(why),
-            ProbeState::Suspect => Some(Exemption::Unconfirmed),
+            ProbeState::Suspect => Some(SkipReason::Unconfirmed),
             ProbeState::Works
             | ProbeState::WorksAgain
             | ProbeState::Fails

@@ -17,7 +17,7 @@ use crate::{
         evidence::subscriptions,
         new_version::{
             latency::{Speed, current_speeds, judge},
-            serving::{Unjudged, not_judged},
+            serving::{Skipped, not_judged},
         },
         snapshot,
     },
@@ -62,7 +62,7 @@ pub(super) fn build(
     }
     let shown_probes = match (probes, &rollout.probes_after) {
         (Some(Ok(current)), _) => current,
-        (Some(Err(Unjudged::Never(why))), _) => return unjudged(why.describe()),
+        (Some(Err(Skipped::Never(why))), _) => return unjudged(why.describe()),
         (_, Some(recorded)) => recorded.clone(),
         (_, None) if rollout.state.is_final() => return unjudged("no node was probed"),
         (_, None) => ProbeSnapshot::default(),

@@ -19,7 +19,7 @@ use std::{
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, LedgerId, NodeAlias, OrderNumber, RolloutId, Token,
-    caveats::Exemption,
+    caveats::SkipReason,
     cluster::ClusterFacts,
     host::{HostFacts, NodeSpec, ProcessState},
     host_sequence::{Report, ReportKind},
@@ -771,7 +771,7 @@ pub struct SoakCheck {
     /// When the last round ended, by the wall clock.
     pub(crate) passed_ms: Option<u64>,
     /// Why it could query nothing.
-    pub(crate) not_checked: Option<Exemption>,
+    pub(crate) not_checked: Option<SkipReason>,
     /// A node that fails its clients in the running round, and how.
     pub(crate) failure: Option<(NodeAlias, String)>,
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     NodeAlias, ObjectKind,
-    caveats::Exemption,
+    caveats::SkipReason,
     subscriptions::{Flow, SubscriptionStatus, WINDOW_MS, feed_name},
 };
 
@@ -32,7 +32,7 @@ struct ClusterFeed<'a> {
     /// Those that flowed steadily before the last stop.
     expected: Vec<(&'a NodeAlias, &'a str)>,
     /// Those of them that cannot be judged now.
-    unjudged: Vec<(&'a NodeAlias, &'a str, Exemption)>,
+    unjudged: Vec<(&'a NodeAlias, &'a str, SkipReason)>,
     /// Those that the cluster has now.
     statuses: Vec<&'a SubscriptionStatus>,
 }
@@ -71,9 +71,9 @@ impl<'a> ClusterFeed<'a> {
         if is_known || input.rollout.is_some_and(|it| it.pending_losses.contains_key(&name)) {
             self.expected.push((node, topic));
         } else if input.accepted_down().contains(node) {
-            self.unjudged.push((node, topic, Exemption::NodeUnavailable));
+            self.unjudged.push((node, topic, SkipReason::NodeUnavailable));
         } else {
-            self.unjudged.push((node, topic, Exemption::Unreadable));
+            self.unjudged.push((node, topic, SkipReason::Unreadable));
         }
     }
 }
@@ -134,9 +134,9 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Vec<Outcome<'a>> {
             if works || receiving_nodes.contains(node) {
                 EvidenceState::Works
             } else if is_closed {
-                EvidenceState::NotChecked(Exemption::ClosedMarket)
+                EvidenceState::NotChecked(SkipReason::ClosedMarket)
             } else if is_silence_tolerated(input, rollout, node) {
-                EvidenceState::NotChecked(Exemption::ToleratedSilence)
+                EvidenceState::NotChecked(SkipReason::ToleratedSilence)
             } else {
                 loss(rollout, node, topic, LossKind::Silent)
             }

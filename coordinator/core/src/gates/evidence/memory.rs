@@ -2,7 +2,7 @@
 
 use grayfin_types::{
     Code, HostId,
-    caveats::Exemption,
+    caveats::SkipReason,
     host::{HostFacts, MemoryObject},
     reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
@@ -28,7 +28,7 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Vec<Outcome<'a>> {
         let is_listed = facts.is_some_and(|it| it.memory.known().is_some());
         let missing = facts.map(|it| missing_objects(input, it)).unwrap_or_default();
         if !is_listed {
-            outcomes.push(Outcome::overall(EvidenceState::NotChecked(Exemption::Unreadable)));
+            outcomes.push(Outcome::overall(EvidenceState::NotChecked(SkipReason::Unreadable)));
         } else if missing.is_empty() {
             outcomes.push(Outcome::overall(EvidenceState::Works));
         }

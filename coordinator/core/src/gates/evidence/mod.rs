@@ -13,7 +13,7 @@ pub(crate) mod writes;
 
 use grayfin_types::{
     NodeAlias,
-    caveats::{Caveats, Exemption},
+    caveats::{Caveats, SkipReason},
     reason::{CheckReport, Reason},
     rollout::RolloutState,
 };
@@ -21,7 +21,7 @@ use grayfin_types::{
 use crate::{
     gates::{
         Findings, Gate, GateInput, GatePhase, Note,
-        new_version::serving::{Unjudged, probed_nodes},
+        new_version::serving::{Skipped, probed_nodes},
     },
     state::workload::LossKind,
 };
@@ -72,7 +72,7 @@ pub(crate) enum EvidenceState {
     Fails(Reason, Reaction),
     /// An operator has accepted its loss.
     GivenUp,
-    NotChecked(Exemption),
+    NotChecked(SkipReason),
     /// Its result is awaited. No soak begins, and no host is locked.
     Pending(Reason),
     /// Its latest result is old or bad, but confirms no failure yet. No soak ends.
@@ -104,11 +104,11 @@ impl EvidenceState {
     }
 }
 
-impl From<Unjudged> for EvidenceState {
-    fn from(unjudged: Unjudged) -> Self {
+impl From<Skipped> for EvidenceState {
+    fn from(unjudged: Skipped) -> Self {
         match unjudged {
-            Unjudged::Never(exemption) => Self::NotChecked(exemption),
-            Unjudged::NotYet(reason) => Self::Pending(reason),
+            Skipped::Never(exemption) => Self::NotChecked(exemption),
+            Skipped::NotYet(reason) => Self::Pending(reason),
         }
     }
 }
@@ -174,7 +174,7 @@ fn assess_for_check<'a>(input: &GateInput<'a>, aspect: Aspect) -> Vec<Outcome<'a
             EvidenceState::Works | EvidenceState::NotChecked(_)
         );
     if is_excused {
-        return vec![Outcome::overall(EvidenceState::NotChecked(Exemption::Overridden))];
+        return vec![Outcome::overall(EvidenceState::NotChecked(SkipReason::Overridden))];
     }
     assess(input, aspect)
 }
@@ -202,7 +202,7 @@ pub(super) fn verdict(input: &GateInput<'_>, check: Gate) -> Findings {
             }
             EvidenceState::Suspect(why) => findings.waits.extend(is_due.then_some(why)),
             EvidenceState::NotChecked(why)
-                if is_overall || why == Exemption::FailedBefore || check == Gate::Feeds =>
+                if is_overall || why == SkipReason::FailedBefore || check == Gate::Feeds =>
             {
                 findings.note = Some(Note::not_judged(why.describe()));
             }
@@ -244,17 +244,17 @@ pub(crate) fn caveats(input: &GateInput<'_>, findings: &[CheckReport]) -> Caveat
     let mut caveats = Caveats::default();
     let overridden = findings.iter().filter(|finding| finding.overridden.is_some());
     let mut unchecked =
-        Vec::from_iter(overridden.map(|it| (Exemption::Overridden, it.gate.to_string())));
+        Vec::from_iter(overridden.map(|it| (SkipReason::Overridden, it.gate.to_string())));
 
     for aspect in Aspect::ALL {
         let check = aspect.check();
         for Outcome { object, evidence, .. } in assess_for_check(input, aspect) {
             match evidence {
                 EvidenceState::GivenUp => caveats.given_up.extend(object),
-                EvidenceState::NotChecked(Exemption::ToleratedSilence) => {
+                EvidenceState::NotChecked(SkipReason::ToleratedSilence) => {
                     caveats.silent_feeds.extend(object);
                 }
-                EvidenceState::NotChecked(Exemption::ClosedMarket) => {
+                EvidenceState::NotChecked(SkipReason::ClosedMarket) => {
                     caveats.ended_feeds.extend(object);
                 }
                 EvidenceState::NotChecked(why) => unchecked.push((why, check.name().to_owned())),
@@ -271,12 +271,12 @@ pub(crate) fn caveats(input: &GateInput<'_>, findings: &[CheckReport]) -> Caveat
     }
 
     if subscriptions::has_unjudged(input) {
-        unchecked.push((Exemption::Unreadable, Gate::Subscriptions.name().to_owned()));
+        unchecked.push((SkipReason::Unreadable, Gate::Subscriptions.name().to_owned()));
     }
 
     let mut facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
     if input.kind.controls_nodes() && facts.any(|it| !it.unchecked_controllers.is_empty()) {
-        unchecked.push((Exemption::LoginRefused, Gate::MemoryLoss.name().to_owned()));
+        unchecked.push((SkipReason::LoginRefused, Gate::MemoryLoss.name().to_owned()));
     }
 
     for (exemption, check) in unchecked {

@@ -1,7 +1,7 @@
 //! Every upgraded node answers queries, if it did before or an old node does.
 
 use grayfin_types::{
-    Code, NodeAlias, caveats::Exemption, ids::NodeRole, reason::Reason, serving::FailureStreak,
+    Code, NodeAlias, caveats::SkipReason, ids::NodeRole, reason::Reason, serving::FailureStreak,
 };
 
 use crate::{
@@ -9,16 +9,16 @@ use crate::{
         Gate, GateInput,
         evidence::{EvidenceState, Outcome, Reaction},
         new_version::serving::{
-            ProbedNode, Unjudged, failure_remedy, has_lasted, holds_back, probed_nodes,
+            ProbedNode, Skipped, failure_remedy, has_lasted, holds_back, probed_nodes,
             probing_reason,
         },
     },
     state::Rollout,
 };
 
-pub(super) fn assess<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Unjudged> {
+pub(super) fn assess<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Skipped> {
     if input.rollout.is_some_and(|rollout| rollout.state.is_final()) {
-        return Err(Unjudged::Never(Exemption::CanaryEnded));
+        return Err(Skipped::Never(SkipReason::CanaryEnded));
     }
     let probed = probed_nodes(input)?;
     // The check `old-nodes-serve` judges the failures of old nodes.
@@ -33,7 +33,7 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Unju
             let evidence = if input.live_nodes()?.contains(&spec.alias) {
                 unanswered(input, &spec.alias)
             } else {
-                EvidenceState::NotChecked(Exemption::NodeUnavailable)
+                EvidenceState::NotChecked(SkipReason::NodeUnavailable)
             };
             outcomes.push(Outcome::of_node(&spec.alias, evidence));
         }
@@ -57,7 +57,7 @@ fn judge(input: &GateInput<'_>, node: &ProbedNode<'_>, all: &[ProbedNode<'_>]) -
         old_nodes().any(|it| it.now.serves()) || node.before.is_some_and(|it| it.successes > 0);
     // An old node without a result may still answer, and then this failure counts.
     if !is_required && !old_nodes().any(|it| it.now.is_empty()) {
-        return EvidenceState::NotChecked(Exemption::FailedBefore);
+        return EvidenceState::NotChecked(SkipReason::FailedBefore);
     }
 
     let evidence = failed_queries_evidence(input, node, streak);

@@ -7,7 +7,7 @@ use std::{
 
 use grayfin_types::{
     Code, HostId, NodeAlias, ObjectKind, RaftGroupKind,
-    caveats::Exemption,
+    caveats::SkipReason,
     host::{HostFacts, NodeSpec, ProcessState},
     ids::NodeRole,
     reason::Reason,
@@ -178,7 +178,7 @@ impl<'a> Subscriber<'_, 'a> {
         let is_given_up = is_given_up(input, run, &self.object_name(topic));
         let is_dead = input.state.hosts.get(&run.host).is_none_or(|it| it.declared_dead.is_some());
         if is_dead || run.may_be_down() || facts.as_ref().is_ok_and(|it| !is_running(it, node)) {
-            return EvidenceState::NotChecked(Exemption::NodeUnavailable);
+            return EvidenceState::NotChecked(SkipReason::NodeUnavailable);
         }
 
         match facts {
@@ -186,7 +186,7 @@ impl<'a> Subscriber<'_, 'a> {
             Ok(facts) if are_all_listed(facts, node) => self.judge_gone(topic),
             // Counters that vanish end no failure.
             _ if let Some(failure) = self.reported_failure(topic) => failure,
-            Ok(_) => EvidenceState::NotChecked(Exemption::Unreadable),
+            Ok(_) => EvidenceState::NotChecked(SkipReason::Unreadable),
             Err(why) => EvidenceState::Suspect(why.clone()),
         }
     }
@@ -206,7 +206,7 @@ impl<'a> Subscriber<'_, 'a> {
         // An inherited baseline may be weeks old. It is renewed before the first host.
         let is_outdated = !rollout.has_begun() && !rollout.plan.soak_first.contains(&run.host);
         if is_outdated || rollout.is_repairing() {
-            return EvidenceState::NotChecked(Exemption::ToleratedSilence);
+            return EvidenceState::NotChecked(SkipReason::ToleratedSilence);
         }
 
         // During its own host's soak, a startup script may still create it.
@@ -223,7 +223,7 @@ impl<'a> Subscriber<'_, 'a> {
         let extension_ms =
             verdict_due_ms(self.input).map(|ms| self.input.now_ms.saturating_sub(ms));
         if extension_ms >= Some(EXTENSION_MAX_MS) {
-            return EvidenceState::NotChecked(Exemption::Inconclusive);
+            return EvidenceState::NotChecked(SkipReason::Inconclusive);
         }
 
         let topic = quoted(topic);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     CanaryState, Code, NodeAlias, Remedy, RolloutKind,
-    caveats::Exemption,
+    caveats::SkipReason,
     ids::NodeRole,
     reason::Reason,
     rollout::RolloutState,
@@ -17,7 +17,7 @@ use crate::{
         Gate, GateInput, GatePhase,
         evidence::{EvidenceState, Outcome, Reaction, verdict_due_ms},
         new_version::serving::{
-            Unjudged, baseline_reason, failure_remedy, has_lasted, holds_back, probed_nodes,
+            Skipped, baseline_reason, failure_remedy, has_lasted, holds_back, probed_nodes,
             probing_reason, require_canary,
         },
     },
@@ -31,16 +31,16 @@ const REPROBE_MS: u64 = 30_000;
 /// A node that has refused writes for this long has raised its alarm, unless it is excused.
 const ALARM_DUE_MS: u64 = 45_000;
 
-fn require_writer<'a>(input: &GateInput<'a>) -> Result<&'a Rollout, Unjudged> {
+fn require_writer<'a>(input: &GateInput<'a>) -> Result<&'a Rollout, Skipped> {
     require_canary(input)?;
     let rollout = input.rollout.filter(|it| it.canary.phase != CanaryPhase::Ended);
-    let rollout = rollout.ok_or(Unjudged::Never(Exemption::CanaryEnded))?;
+    let rollout = rollout.ok_or(Skipped::Never(SkipReason::CanaryEnded))?;
 
     // A repair may begin without a row, but its soak needs one.
     let has_tried = rollout.has_begun() || !rollout.canary.writers.is_empty();
     let needs_row = has_tried && !input.is_overridden(Gate::Canary);
     if !needs_row && !input.view.has_canary_rows(rollout) {
-        return Err(Unjudged::Never(Exemption::NoCanaryRows));
+        return Err(Skipped::Never(SkipReason::NoCanaryRows));
     }
     Ok(rollout)
 }
@@ -124,18 +124,18 @@ fn reported_failure(rollout: &Rollout) -> Option<Reason> {
 /// The canary's latest results for the nodes that it was to write through.
 pub(crate) fn write_results<'a>(
     input: &GateInput<'a>,
-) -> Result<&'a BTreeMap<NodeAlias, ProbeResults>, Unjudged> {
+) -> Result<&'a BTreeMap<NodeAlias, ProbeResults>, Skipped> {
     static NONE: BTreeMap<NodeAlias, ProbeResults> = BTreeMap::new();
     let rollout = require_writer(input)?;
     let fresh = fresh_report(input).map(|it| &it.status);
     // Without a fresh report, the last writer's status shows whether results will come.
     let status = fresh.or_else(|| rollout.canary.writers.last().map(|it| &it.status));
-    let status = status.ok_or(Unjudged::Never(Exemption::NoCanaryRows))?;
+    let status = status.ok_or(Skipped::Never(SkipReason::NoCanaryRows))?;
 
     match &status.nodes {
         Some(nodes) if fresh.is_some() => Ok(nodes),
         Some(_) => Ok(&NONE),
-        None => Err(Unjudged::Never(Exemption::NotProbed)),
+        None => Err(Skipped::Never(SkipReason::NotProbed)),
     }
 }
 
@@ -149,7 +149,7 @@ fn left_to_serves<'a>(input: &GateInput<'a>) -> Vec<&'a NodeAlias> {
     failing.map(|node| node.alias).collect()
 }
 
-pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Unjudged> {
+pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Skipped> {
     let results = write_results(input)?;
     let live_nodes = input.live_nodes()?;
     let failing_queries = left_to_serves(input);
@@ -162,7 +162,7 @@ pub(super) fn assess_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>
     let outcomes = nodes.filter(|spec| spec.role == NodeRole::DataNode).map(|spec| {
         let node = &spec.alias;
         let evidence = if !live_nodes.contains(node) || failing_queries.contains(&node) {
-            EvidenceState::NotChecked(Exemption::NodeUnavailable)
+            EvidenceState::NotChecked(SkipReason::NodeUnavailable)
         } else {
             judge_node(input, node, results.get(node), are_current)
         };

@@ -5,7 +5,7 @@ use grayfin_types::{Code, NodeAlias, Remedy, reason::Reason, ways_out::halt_reme
 
 use crate::gates::{
     Findings, Gate, GateInput, GateResult,
-    new_version::serving::{ProbedNode, Unjudged, failing_nodes, has_lasted, probed_nodes},
+    new_version::serving::{ProbedNode, Skipped, failing_nodes, has_lasted, probed_nodes},
 };
 
 /// Whether a node is not upgraded, and answered before the first host.
@@ -36,9 +36,9 @@ pub(crate) fn have_all_answered(input: &GateInput<'_>) -> bool {
 pub(in crate::gates) fn old_nodes_serve(input: &GateInput<'_>) -> GateResult {
     match probed_nodes(input) {
         Ok(_) => {}
-        Err(Unjudged::Never(why)) => return Ok(Findings::unjudged(why.describe())),
+        Err(Skipped::Never(why)) => return Ok(Findings::unjudged(why.describe())),
         // The check `serves` waits for the probes.
-        Err(Unjudged::NotYet(why)) => return Ok(Findings::unjudged(&why.evidence)),
+        Err(Skipped::NotYet(why)) => return Ok(Findings::unjudged(&why.evidence)),
     }
 
     let mut findings = Findings::default();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias, Remedy, RolloutKind,
-    caveats::Exemption,
+    caveats::SkipReason,
     cluster::ClusterNode,
     ids::NodeRole,
     plan::{CanarySpec, PlanRequest},
@@ -38,23 +38,23 @@ pub(crate) struct ProbedNode<'a> {
 
 /// Why nodes cannot be judged by probes.
 #[derive(Debug)]
-pub(crate) enum Unjudged {
+pub(crate) enum Skipped {
     /// No results will come. That blocks nothing.
-    Never(Exemption),
+    Never(SkipReason),
     NotYet(Reason),
 }
 
-impl From<Reason> for Unjudged {
+impl From<Reason> for Skipped {
     fn from(why: Reason) -> Self {
         Self::NotYet(why)
     }
 }
 
-impl From<Unjudged> for GateResult {
-    fn from(unjudged: Unjudged) -> Self {
+impl From<Skipped> for GateResult {
+    fn from(unjudged: Skipped) -> Self {
         match unjudged {
-            Unjudged::Never(why) => Ok(Findings::unjudged(why.describe())),
-            Unjudged::NotYet(why) => Err(why),
+            Skipped::Never(why) => Ok(Findings::unjudged(why.describe())),
+            Skipped::NotYet(why) => Err(why),
         }
     }
 }
@@ -64,12 +64,12 @@ pub(crate) fn not_judged(why: &str) -> String {
 }
 
 /// Fails if the canary is off, or may still drop its table.
-pub(in crate::gates) fn require_canary(input: &GateInput<'_>) -> Result<(), Unjudged> {
+pub(in crate::gates) fn require_canary(input: &GateInput<'_>) -> Result<(), Skipped> {
     if *input.canary == CanarySpec::Off {
-        return Err(Unjudged::Never(Exemption::CanaryOff));
+        return Err(Skipped::Never(SkipReason::CanaryOff));
     }
     if input.rollout.is_some_and(|rollout| !input.view.may_query(rollout)) {
-        return Err(Unjudged::Never(Exemption::NoCanaryRows));
+        return Err(Skipped::Never(SkipReason::NoCanaryRows));
     }
     Ok(())
 }
@@ -89,11 +89,11 @@ fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
 }
 
 /// The results of the queries that were made for the input's rollout or plan.
-fn read_facts<'a>(input: &GateInput<'a>) -> Result<&'a ReadFacts, Unjudged> {
+fn read_facts<'a>(input: &GateInput<'a>) -> Result<&'a ReadFacts, Skipped> {
     let requester = if input.kind.is_turn() {
         // Another cluster of the machine may be queried for a rollout of its own, or not at all.
         let probe = input.view.read_probe(input.state, input.cluster);
-        probe.ok_or(Unjudged::Never(Exemption::NotProbed))?.rollout
+        probe.ok_or(Skipped::Never(SkipReason::NotProbed))?.rollout
     } else {
         require_canary(input)?;
         input.rollout.map(|rollout| rollout.id.clone())
@@ -103,18 +103,18 @@ fn read_facts<'a>(input: &GateInput<'a>) -> Result<&'a ReadFacts, Unjudged> {
     let reads = reads.ok_or_else(|| missing_reads(input))?;
     // With rows, the table did exist: the nodes must find it. A plan notes nothing about it.
     if reads.lacks_table && input.rollout.is_some_and(|it| !input.view.has_canary_rows(it)) {
-        return Err(Unjudged::Never(Exemption::NoCanaryTable));
+        return Err(Skipped::Never(SkipReason::NoCanaryTable));
     }
     Ok(reads)
 }
 
 /// Probes rest once a host begins to stop, so the permit phases do not wait for them. The host has
 /// passed the check before.
-fn missing_reads(input: &GateInput<'_>) -> Unjudged {
-    let why = Exemption::NotProbed;
+fn missing_reads(input: &GateInput<'_>) -> Skipped {
+    let why = SkipReason::NotProbed;
     let subject = input.cluster.as_str();
     match input.phase {
-        GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => Unjudged::Never(why),
+        GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => Skipped::Never(why),
         GatePhase::Grant | GatePhase::After | GatePhase::End if input.kind.is_turn() => {
             Reason::new(Code::NodeProbed, subject, why.describe(), Remedy::automatic(ENDS_SOON))
                 .into()
@@ -127,7 +127,7 @@ fn missing_reads(input: &GateInput<'_>) -> Unjudged {
 
 /// Returns each probed node with its query results, current and from before its upgrade. An
 /// upgraded node that is still seen with another version has no current results.
-pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'a>>, Unjudged> {
+pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'a>>, Skipped> {
     static NONE: ProbeResults = ProbeResults::NONE;
     let reads = read_facts(input)?;
     let upgraded = upgraded_nodes(input);
@@ -254,8 +254,8 @@ pub(crate) fn baseline_probes(
 ) -> Result<BTreeMap<NodeAlias, ProbeResults>, Reason> {
     let nodes = match probed_nodes(input) {
         Ok(nodes) => nodes,
-        Err(Unjudged::Never(_)) => Vec::new(),
-        Err(Unjudged::NotYet(why)) => return Err(why),
+        Err(Skipped::Never(_)) => Vec::new(),
+        Err(Skipped::NotYet(why)) => return Err(why),
     };
 
     let has_begun = input.rollout.is_some_and(|rollout| rollout.has_begun());
