@@ -56,7 +56,7 @@ pub struct Options {
     pub compute_groups: bool,
     /// Installed version.
     #[arg(long, default_value = "2.00.8.10", conflicts_with = "server")]
-    #[arg(default_value_if("lived_in", "true", crate::lab::lived_in::FROM))]
+    #[arg(default_value_if("lived_in", "true", crate::lab::long_running_site::FROM))]
     pub version: String,
     /// Grayfin coordinators.
     #[arg(long, default_value_t = 1)]

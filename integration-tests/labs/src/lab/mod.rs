@@ -14,7 +14,7 @@ mod fresh_hosts;
 pub(crate) mod grayfin;
 mod health;
 mod hostnames;
-pub mod lived_in;
+pub mod long_running_site;
 pub mod net;
 mod paths;
 mod programs;

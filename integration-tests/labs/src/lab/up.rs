@@ -9,7 +9,7 @@ use anyhow::Context;
 use standin::config::Role;
 use standin::package::Release;
 
-use super::{Lab, Paths, Spec, config, lived_in, net};
+use super::{Lab, Paths, Spec, config, long_running_site, net};
 use crate::address_range::{self, Claim};
 use crate::binaries::Binaries;
 use crate::hostns::Isolation;
@@ -95,8 +95,8 @@ pub(super) async fn bring_up(
     tracing::info!(elapsed = ?started.elapsed(), "nodes are started");
     lab.wait_healthy().await?;
     if options.lived_in {
-        lived_in::schedule_jobs(&lab).await?;
-        lived_in::fill_tables(&lab).await?;
+        long_running_site::schedule_jobs(&lab).await?;
+        long_running_site::fill_tables(&lab).await?;
     }
     if !options.no_grayfin {
         lab.wait_hosts_connected().await?;
@@ -197,7 +197,7 @@ fn install_host(lab: &Lab, software: &Software, host: &Host) -> anyhow::Result<(
         }
         write_configuration(lab, cluster, host)?;
         if lab.spec.options.lived_in {
-            lived_in::write_files(&lab.paths.server(&host.name, cluster))?;
+            long_running_site::write_files(&lab.paths.server(&host.name, cluster))?;
         }
         installations.push(folder);
     }
@@ -206,7 +206,11 @@ fn install_host(lab: &Lab, software: &Software, host: &Host) -> anyhow::Result<(
     match software {
         Software::StandIn(packages, _) if lab.spec.options.lived_in => {
             // The operator has one copy, on no host.
-            if host.number == 1 { packages.link_all(&lived_in::downloads(lab)) } else { Ok(()) }
+            if host.number == 1 {
+                packages.link_all(&long_running_site::downloads(lab))
+            } else {
+                Ok(())
+            }
         }
         Software::StandIn(packages, _) => packages.link_all(&folder),
         Software::Vendor(both) => both.iter().try_for_each(|it| vendor::link_package(it, &folder)),

@@ -18,7 +18,7 @@ const CI_LABS: &[&str] = &[
     "locks::a_broken_lock_and_a_lost_ledger_hold_everything_until_their_way_out_is_taken",
     "other_tools::tools_take_turns_and_a_turn_ends_by_proof",
     "repair::one_command_brings_the_last_host_back_while_the_official_client_writes",
-    "lived_in::one_preflight_and_one_start_upgrade_the_site_while_the_official_client_writes",
+    "long_running_site::one_preflight_and_one_start_upgrade_the_site_while_the_official_client_writes",
     "units::a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_after_a_reboot",
     "api::the_python_example_upgrades_and_gets_every_event_once_although_the_leader_is_killed",
     "disks::disks_that_fail_in_the_middle_turn_the_host_back_until_they_are_mended",

@@ -4,7 +4,7 @@ mod blocking;
 mod catalogue;
 mod cycles;
 mod dependencies;
-mod door;
+mod file_access;
 mod legacy;
 mod manual;
 mod order;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use lab_harness::ddb::{PASSWORD, USER};
-use lab_harness::lab::lived_in::{FROM, TO};
+use lab_harness::lab::long_running_site::{FROM, TO};
 use lab_harness::suite::{self, print_line};
 use lab_harness::{Lab, Options, Target};
 use standin::config::Role;

@@ -7,13 +7,13 @@ use anyhow::{Context, ensure};
 use lab_harness::{
     Options,
     demo::site,
-    lab::lived_in::{FROM, TO},
+    lab::long_running_site::{FROM, TO},
     suite::{self, ROLLOUT_LIMIT},
 };
 use regex::{Captures, Regex};
 use standin::{config::Role, faults::Kind};
 
-use crate::{repairs::goals::ensure_healthy, rollouts::lived_in::add_packages};
+use crate::{repairs::goals::ensure_healthy, rollouts::long_running_site::add_packages};
 
 /// The version of the second night, with which no controller starts.
 const BAD: &str = "3.00.5";

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, ensure};
 use lab_harness::{
     Lab, Options, Target,
-    lab::lived_in::append,
+    lab::long_running_site::append,
     suite::{self, CANARY, TO},
 };
 use standin::config::Role;

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use grayfin_types::Code;
 use lab_harness::{
     Lab, Options,
-    lab::lived_in::{TO as OLD, append},
+    lab::long_running_site::{TO as OLD, append},
     suite::{self, CANARY},
 };
 use standin::{config::Role, faults::Kind, package::Release};

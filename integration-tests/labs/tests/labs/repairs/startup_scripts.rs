@@ -128,7 +128,7 @@ share table(1..3 as id) as loaded"#;
             fs::read_to_string(&log).is_ok_and(|text| text.contains("Executing the post start"))
         })
         .await?;
-        lab_harness::lab::lived_in::append(&log, &format!("{CLIENT_ERROR}\n"))?;
+        lab_harness::lab::long_running_site::append(&log, &format!("{CLIENT_ERROR}\n"))?;
         lab.wait_succeeded(&id, TO, observer).await?;
 
         run(lab, &["rollout", "status", &id, "--lang", "zh"], 0).await?;

@@ -25,7 +25,7 @@ use crate::{
     installation::packages::tell,
     repairs::{alarms::notifications, goals::ensure_healthy, repair::run},
     rollouts::{
-        lived_in::{paste, printed_command},
+        long_running_site::{paste, printed_command},
         restarts::{configure, save_live},
     },
 };

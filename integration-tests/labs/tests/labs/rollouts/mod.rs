@@ -6,7 +6,7 @@ pub(crate) mod fleets;
 pub(crate) mod footprint;
 pub(crate) mod ignored_sigterm;
 pub(crate) mod industrial;
-pub(crate) mod lived_in;
+pub(crate) mod long_running_site;
 pub(crate) mod mission;
 pub(crate) mod other_tools;
 pub(crate) mod quirks;

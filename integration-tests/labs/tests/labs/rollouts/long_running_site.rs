@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
 use lab_harness::{
     Lab, Options,
-    lab::lived_in::{self, EDITED_CALENDAR, EDITED_MODULE, FROM, TO},
+    lab::long_running_site::{self, EDITED_CALENDAR, EDITED_MODULE, FROM, TO},
     suite::{self, CANARY, NOTICE_LIMIT, ROLLOUT_LIMIT},
     wait,
 };
@@ -32,8 +32,9 @@ fn options(version: &str) -> Options {
 }
 
 pub(crate) async fn add_packages(lab: &Lab, versions: [&str; 2]) -> anyhow::Result<()> {
-    let [old, new] = versions
-        .map(|it| format!("{}/DolphinDB_Linux64_V{it}.zip", lived_in::downloads(lab).display()));
+    let [old, new] = versions.map(|it| {
+        format!("{}/DolphinDB_Linux64_V{it}.zip", long_running_site::downloads(lab).display())
+    });
     run(lab, &["package", "add", &old, &new], 0).await.map(drop)
 }
 
@@ -184,7 +185,7 @@ async fn the_vendors_script_and_a_rollback_keep_every_object_and_edit() {
         let init_script =
             lab.paths().server(&lab.host(2)?.name, lab.cluster()).join("dolphindb.dos");
         let shipped = fs::read(&init_script)?;
-        lived_in::append(&init_script, "def siteFee(x){ return x * 2 }\n")?;
+        long_running_site::append(&init_script, "def siteFee(x){ return x * 2 }\n")?;
         let screen = run(lab, &["preflight", "--to", FROM, "--edited-files", "keep"], 1).await?;
         ensure!(screen.contains("GF0326") && !screen.contains("Only your consent"));
         fs::write(&init_script, shipped)?;
@@ -345,7 +346,7 @@ async fn the_printed_keep_replaces_a_file_that_belongs_to_one_version() {
             let server = lab.paths().server(&host.name, lab.cluster());
             let module = server.join(EDITED_MODULE.0);
             fs::write(&module, fs::read_to_string(&module)?.replace(EDITED_MODULE.1, ""))?;
-            lived_in::append(&server.join("web/index.html"), "<!-- ours -->\n")?;
+            long_running_site::append(&server.join("web/index.html"), "<!-- ours -->\n")?;
         }
         add_packages(lab, [OLD, FROM]).await?;
 
