@@ -7,9 +7,11 @@ use crate::{
     steps::support::{
         host::HostSteps,
         inheritance,
-        launch_capture::save_captured_launches,
-        node_identity::{IDENTITIES, save_captured_identities},
         records::{BACKUP_SOURCES, MEMORY},
+        start::{
+            launch_capture::save_captured_launches,
+            node_identity::{IDENTITIES, save_captured_identities},
+        },
     },
 };
 

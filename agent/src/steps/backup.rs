@@ -10,13 +10,17 @@ use crate::{
     step_context::{Context, StepError},
     step_summary::StepSummary,
     steps::support::{
-        backup_volume::ensure_volume_responsive,
+        backup::{
+            backup_volume::ensure_volume_responsive,
+            copying::{NAME, back_up_parts, engage_interlock, has_backup},
+        },
         common::{cancellable_control, fail_point, file_error},
-        copying::{NAME, back_up_parts, engage_interlock, has_backup},
         host::{HostStep, HostSteps, Precheck},
-        interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
         records::{BackupProof, PROOF, backup_proof, backup_sources},
-        stopping::release_for_undo,
+        stop::{
+            interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
+            stopping::release_for_undo,
+        },
     },
 };
 
@@ -115,7 +119,7 @@ mod tests {
     use crate::{
         host::state_dirs::BackupSource,
         step_context::{Canceller, Key, StepInput},
-        steps::support::copying::{
+        steps::support::backup::copying::{
             back_up_again, ensure_backup_exists, open_manifest, run_cancellable,
         },
         testing::{FakeEnvironment, installation, step_input},

@@ -6,15 +6,17 @@ use crate::{
     step_context::{Context, StepError},
     step_summary::StepSummary,
     steps::support::{
+        backup::copying::ensure_backup_exists,
         common::installation_processes,
-        copying::ensure_backup_exists,
-        failed_nodes::confirm_down_nodes,
         host::{HostStep, HostSteps, Precheck},
-        interlock::{InterlockState, installation_interlock},
-        node_identity::{ensure_inherited_data, wait_for_volumes},
-        permit::{acquire_permit, all_nodes, check_host},
         records::is_backed_up,
-        running_software::{ensure_not_newer, is_forward_only},
+        software::running_software::{ensure_not_newer, is_forward_only},
+        start::node_identity::{ensure_inherited_data, wait_for_volumes},
+        stop::{
+            failed_nodes::confirm_down_nodes,
+            interlock::{InterlockState, installation_interlock},
+            permit::{acquire_permit, all_nodes, check_host},
+        },
     },
 };
 

@@ -26,19 +26,24 @@ use crate::{
     step_context::{Context, Key, Poller, StepError},
     step_summary::StepSummary,
     steps::support::{
+        backup::room::blame_volume,
         common::{is_worker_role, with_remedy},
         hooks::put_into_service,
         host::{HostStep, HostSteps, Precheck},
-        memory::{
-            TELLS_MEMORY, expected_objects, is_memory_overridden, memory_objects, record_missing,
+        start::{
+            node_accounts::ensure_same_accounts,
+            node_identity::ensure_same_nodes,
+            start_logs::{StartProgress, describe_waiting, log_excerpt, log_marks},
+            starting::{blame_login, is_version_match, runs_installed_executable},
+            startup_scripts::{ScriptVerdict, judge_scripts, read_script_runs},
         },
-        node_accounts::ensure_same_accounts,
-        node_identity::ensure_same_nodes,
-        room::blame_volume,
-        start_logs::{StartProgress, describe_waiting, log_excerpt, log_marks},
-        starting::{blame_login, is_version_match, runs_installed_executable},
-        startup_scripts::{ScriptVerdict, judge_scripts, read_script_runs},
-        systemd::{move_into_scopes, start_dependent_units},
+        stop::{
+            memory::{
+                TELLS_MEMORY, expected_objects, is_memory_overridden, memory_objects,
+                record_missing,
+            },
+            systemd::{move_into_scopes, start_dependent_units},
+        },
     },
 };
 

@@ -17,23 +17,27 @@ use crate::{
     step_context::{Context, StepError},
     step_summary::StepSummary,
     steps::support::{
-        backup_volume::{ensure_volume_responsive, select_parts},
+        backup::{
+            backup_volume::{ensure_volume_responsive, select_parts},
+            copying::has_backup,
+            room::script_requirement,
+        },
         common::{
             backup_error, cancellable_control, file_error, package_error, reporting_control,
             stage_dir,
         },
-        config_drift::snapshot_settings,
-        copying::has_backup,
-        edited_files::{ensure_edits_named, ensure_init_script_unedited},
         host::{HostStep, HostSteps, Precheck, VerifiedStage},
-        loading::ensure_loadable,
-        plugins::ensure_installable,
-        room::script_requirement,
-        site_paths::find_site_paths,
-        software::{DryRun, OLD_PREFIX, dry_run_native, dry_run_script},
-        unpacking::{
-            ensure_package, ensure_space, inspect_package, space_requirement, unpack_package,
+        software::{
+            DryRun, OLD_PREFIX, dry_run_native, dry_run_script,
+            edited_files::{ensure_edits_named, ensure_init_script_unedited},
+            loading::ensure_loadable,
+            plugins::ensure_installable,
+            site_paths::find_site_paths,
+            unpacking::{
+                ensure_package, ensure_space, inspect_package, space_requirement, unpack_package,
+            },
         },
+        start::config_drift::snapshot_settings,
     },
 };
 

@@ -14,21 +14,26 @@ use crate::{
     steps::{
         legacy::records_start_intent,
         support::{
-            common::{fail_point, format_aliases, is_worker_role},
-            copying::{engage_interlock, open_manifest},
-            host::{HostStep, HostSteps, Precheck},
-            interlock::{InterlockState, installation_interlock},
-            node_accounts::ensure_same_accounts,
-            room::blame_volume,
-            running_software::ensure_undo_exists,
-            software::compare_with_backup,
-            start_logs::{LOG_MARKS, log_excerpt, log_marks},
-            starting::{
-                START_INTENT, runs_installed_executable, start_controlling_nodes,
-                start_failure_code, start_worker_nodes,
+            backup::{
+                copying::{engage_interlock, open_manifest},
+                room::blame_volume,
             },
-            stopping::release_executable,
-            systemd::{move_into_scopes, unmask_units},
+            common::{fail_point, format_aliases, is_worker_role},
+            host::{HostStep, HostSteps, Precheck},
+            software::{compare_with_backup, running_software::ensure_undo_exists},
+            start::{
+                node_accounts::ensure_same_accounts,
+                start_logs::{LOG_MARKS, log_excerpt, log_marks},
+                starting::{
+                    START_INTENT, runs_installed_executable, start_controlling_nodes,
+                    start_failure_code, start_worker_nodes,
+                },
+            },
+            stop::{
+                interlock::{InterlockState, installation_interlock},
+                stopping::release_executable,
+                systemd::{move_into_scopes, unmask_units},
+            },
         },
     },
 };

@@ -15,19 +15,21 @@ use crate::{
     step_context::{Context, StepError, process_error},
     step_summary::StepSummary,
     steps::support::{
-        account::{script_account, site_program},
         common::{fail_point, is_control_role},
+        hooks::account::{script_account, site_program},
         host::{HostStep, HostSteps, Precheck},
-        interlock::ensure_nothing_runs,
-        jobs::take_job_waits,
         records::DOWN,
-        starting::start_controlling_nodes,
-        stopping::{
-            ROUNDS_MAX, UndoWait, hold_executable, is_untouched, record_stop_intent,
-            release_for_undo, signal_all, stop_nodes, stop_targets, wait_for_signalled,
-            wait_or_kill,
+        start::starting::start_controlling_nodes,
+        stop::{
+            interlock::ensure_nothing_runs,
+            jobs::take_job_waits,
+            stopping::{
+                ROUNDS_MAX, UndoWait, hold_executable, is_untouched, record_stop_intent,
+                release_for_undo, signal_all, stop_nodes, stop_targets, wait_for_signalled,
+                wait_or_kill,
+            },
+            systemd::{may_units_restart, stop_all_units, unmask_units},
         },
-        systemd::{may_units_restart, stop_all_units, unmask_units},
     },
 };
 

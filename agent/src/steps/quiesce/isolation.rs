@@ -14,15 +14,17 @@ use crate::{
         common::{installation_systemctl, is_worker_role},
         hooks::{close_connections, take_out_of_service},
         host::HostSteps,
-        interlock::{InterlockState, installation_interlock},
-        jobs::{take_job_waits, wait_for_jobs},
-        memory::describe_losses,
         records::launch_specs,
-        stopping::{
-            ROUNDS_MAX, hold_executable, record_stop_intent, release_executable, signal_to_stop,
-            wait_for_exit,
+        stop::{
+            interlock::{InterlockState, installation_interlock},
+            jobs::{take_job_waits, wait_for_jobs},
+            memory::describe_losses,
+            stopping::{
+                ROUNDS_MAX, hold_executable, record_stop_intent, release_executable,
+                signal_to_stop, wait_for_exit,
+            },
+            systemd::{capture_dependent_units, may_units_restart, stop_idle_units},
         },
-        systemd::{capture_dependent_units, may_units_restart, stop_idle_units},
     },
 };
 

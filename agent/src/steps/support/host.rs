@@ -16,9 +16,9 @@ use crate::{
     step_summary::StepSummary,
     steps::support::{
         common::{package_error, stage_dir},
+        hooks::traffic::TrafficHooks,
         records::DOWN,
-        replacement::plan::DigestCache,
-        traffic::TrafficHooks,
+        software::replacement::plan::DigestCache,
     },
 };
 

@@ -9,16 +9,20 @@ use crate::{
     steps::{
         legacy,
         support::{
+            backup::copying::open_manifest,
             common::cancellable_control,
-            copying::open_manifest,
             host::HostSteps,
             inheritance,
-            interlock::{InterlockState, installation_interlock},
-            memory::expected_objects,
             records::captured_units,
-            running_software::{ensure_unchanged, ensure_undo_exists},
-            software::compare_with_backup,
-            systemd::{DEPENDENT_UNITS, unmask_units},
+            software::{
+                compare_with_backup,
+                running_software::{ensure_unchanged, ensure_undo_exists},
+            },
+            stop::{
+                interlock::{InterlockState, installation_interlock},
+                memory::expected_objects,
+                systemd::{DEPENDENT_UNITS, unmask_units},
+            },
         },
     },
 };

@@ -9,7 +9,7 @@ use crate::{
     step_summary::StepSummary,
     steps::support::{
         host::HostSteps,
-        permit::{acquire_permit, all_nodes},
+        stop::permit::{acquire_permit, all_nodes},
     },
 };
 

@@ -20,25 +20,33 @@ use crate::{
     step_summary::StepSummary,
     steps::{
         support::{
+            backup::{
+                copying::{back_up_again, changed_metadata, open_manifest},
+                room::ensure_room_to_upgrade,
+            },
             common::{
                 cancellable_control, fail_point, file_error, installation_processes, package_error,
                 stage_dir,
             },
-            copying::{back_up_again, changed_metadata, open_manifest},
-            edited_files::{changed_kept_files, describe_edits, kept_paths, record_kept_files},
             host::{HostStep, HostSteps, Precheck},
-            interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
-            replacement::{
-                operations::{
-                    Operation, OperationError, apply, is_fully_applied, placed_files, roll_back,
+            software::{
+                compare_with_backup,
+                edited_files::{changed_kept_files, describe_edits, kept_paths, record_kept_files},
+                old_tree, plan_operations,
+                replacement::{
+                    operations::{
+                        Operation, OperationError, apply, is_fully_applied, placed_files, roll_back,
+                    },
+                    plan::{DiffNotes, expected_entries},
                 },
-                plan::{DiffNotes, expected_entries},
+                site_paths::captured_site_paths,
+                unpacking::unpack_again,
+                upgrade_paths,
             },
-            room::ensure_room_to_upgrade,
-            site_paths::captured_site_paths,
-            software::{compare_with_backup, old_tree, plan_operations, upgrade_paths},
-            stopping::wait_for_server_volume,
-            unpacking::unpack_again,
+            stop::{
+                interlock::{InterlockState, ensure_nothing_runs, installation_interlock},
+                stopping::wait_for_server_volume,
+            },
         },
         upgrade::script::{
             has_script_started, is_script_done, run_script, sync_software, undo_script,

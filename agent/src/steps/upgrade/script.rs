@@ -32,15 +32,17 @@ use crate::{
     step_summary::StepSummary,
     steps::{
         support::{
-            account::{script_account, site_program},
+            backup::copying::{open_backup, open_manifest},
             common::{cancellable_control, fail_point, file_error},
-            copying::{open_backup, open_manifest},
-            edited_files::kept_paths,
+            hooks::account::{script_account, site_program},
             host::HostSteps,
-            interlock::{Interlock, InterlockState, ensure_nothing_runs, installation_interlock},
-            replacement::plan::expected_entries,
-            site_paths::captured_site_paths,
-            software::{ensure_script_usable, old_tree, script_dir},
+            software::{
+                edited_files::kept_paths, ensure_script_usable, old_tree,
+                replacement::plan::expected_entries, script_dir, site_paths::captured_site_paths,
+            },
+            stop::interlock::{
+                Interlock, InterlockState, ensure_nothing_runs, installation_interlock,
+            },
         },
         upgrade::{
             InstallCheck, check_installed, remove_empty_old_tree, require_staged,

@@ -64,9 +64,9 @@ const NO_DOOR: [(&str, &[&str], &str); 13] = [
         "the state folder is the host agent's own",
     ),
     ("steps/support/inheritance.rs", &["load"], "the state folder is the host agent's own"),
-    ("steps/support/starting/attempts.rs", &["conflicting_sockets"], "it reads /proc"),
-    ("steps/support/starting/mod.rs", &["load_environment"], NOTES),
-    ("steps/support/start_logs.rs", &["last_command", "log_excerpt", "record_start"], NOTES),
+    ("steps/support/start/starting/attempts.rs", &["conflicting_sockets"], "it reads /proc"),
+    ("steps/support/start/starting/mod.rs", &["load_environment"], NOTES),
+    ("steps/support/start/start_logs.rs", &["last_command", "log_excerpt", "record_start"], NOTES),
     ("steps/start.rs", &["recorded_start_failure", "record_start_failure"], NOTES),
 ];
 
