@@ -13,7 +13,10 @@ use std::{
     time::Duration,
 };
 
-use grayfin_proto::{certificate_files, certificates::Identity, documents};
+use grayfin_proto::{
+    tls::{certificate_files, certificates::Identity},
+    wire::documents,
+};
 use grayfin_types::{ClusterId, Code, Generation, HostId, plan::UpgradeMode, text};
 use serde::Deserialize;
 use toml::Spanned;

@@ -14,6 +14,6 @@ fn main() -> ExitCode {
     if let Some(code) = grayfin_agent::process::launch::entry() {
         return code;
     }
-    grayfin_proto::logging::warn_of_test_switches();
+    grayfin_proto::util::logging::warn_of_test_switches();
     grayfin_agent::cli::main(std::env::args_os(), COMMIT)
 }

@@ -3,7 +3,7 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use grayfin_proto::{dial, v1};
+use grayfin_proto::{net::dial, v1};
 use grayfin_types::{Code, Generation};
 use tokio::{sync::mpsc, time::Instant};
 
@@ -101,7 +101,7 @@ where
     run_blocking(|| create_dirs_durably(&RealDisk, &settings.state_dir, 0o700))
         .map_err(|e| Error::StateDir { folder: settings.state_dir.clone(), source: e.into() })?;
     let locks = Arc::new(take_locks(&settings).await?);
-    let boot_id = grayfin_proto::boot::boot_id().map_err(Error::Boot)?;
+    let boot_id = grayfin_proto::util::boot::boot_id().map_err(Error::Boot)?;
 
     let mark_dirs = settings.installations.iter().map(|i| i.backup_dir.clone());
     let ledger = run_blocking(|| Ledger::open(&settings.state_dir, &settings.host))?;

@@ -11,7 +11,7 @@ use std::{
 };
 
 use grayfin_agent_core::entries::Event;
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, Token,
     host_sequence::ReportKind,
@@ -354,7 +354,7 @@ impl Context {
 
     /// Returns the wall clock in milliseconds since 1970, for display and names only.
     pub fn wall_ms(&self) -> u64 {
-        grayfin_proto::clock::wall_ms()
+        grayfin_proto::util::clock::wall_ms()
     }
 
     /// Whether the first-start intent is durable: from then on nothing is undone.

@@ -10,7 +10,10 @@ use std::{
 
 use clap::Args;
 use grayfin_proto::{
-    certificate_files::CertMismatch, client::error_chain, command_line, input, service::Service,
+    cli::{command_line, input},
+    net::client::error_chain,
+    tls::certificate_files::CertMismatch,
+    util::service::Service,
 };
 use grayfin_types::{ClusterId, Code};
 
@@ -331,7 +334,7 @@ fn database_tls(settings: &DatabaseTls) -> Result<Tls, CliError> {
         let text = format!("`ca` of `database_tls`, `{}`: {why}", settings.ca.display());
         CliError::usage(Some(Code::ConfigUnreadable), text)
     };
-    let authorities = grayfin_proto::documents::read_file(&settings.ca)
+    let authorities = grayfin_proto::wire::documents::read_file(&settings.ca)
         .map_err(|e| config_error(e.to_string()))?;
     let mut tls = Tls::new(&authorities, settings.name.as_deref()).map_err(config_error)?;
     tls.controllers_only = settings.controllers_only;

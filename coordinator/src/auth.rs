@@ -7,11 +7,10 @@ use std::{convert::Infallible, future::Future, net::SocketAddr, sync::Arc, time:
 
 use grayfin_coordinator_core::{Response as CmdResponse, State, apply::requests::ID_REUSED};
 use grayfin_proto::{
-    certificates::{self, Identity},
-    documents,
-    server::{CallSlot, ConcurrencyLimits},
+    net::server::{CallSlot, ConcurrencyLimits},
+    tls::certificates::{self, Identity},
     v1::{ControlResponse, Document},
-    wire::{self, VERSION},
+    wire::{self, VERSION, documents},
 };
 use grayfin_types::{Code, Generation, HostId, RolloutId};
 use serde::de::DeserializeOwned;

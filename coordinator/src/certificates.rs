@@ -11,10 +11,9 @@ use std::{
 };
 
 use grayfin_proto::{
-    certificate_files::{self, CertMismatch, RenewalError, Validity, format_day},
-    client::error_chain,
-    clock::system_ms,
-    server,
+    net::{client::error_chain, server},
+    tls::certificate_files::{self, CertMismatch, RenewalError, Validity, format_day},
+    util::clock::system_ms,
 };
 use grayfin_types::Code;
 
@@ -198,9 +197,11 @@ mod tests {
     use std::fs;
 
     use grayfin_proto::{
-        certificate_files,
-        certificates::{self, Identity},
-        server,
+        net::server,
+        tls::{
+            certificate_files,
+            certificates::{self, Identity},
+        },
     };
 
     use super::*;

@@ -9,7 +9,10 @@ use std::{
 
 use grayfin_coordinator_core::view::timers::SiteLimits;
 use grayfin_language::Language;
-use grayfin_proto::{certificate_files, certificates::Identity, documents};
+use grayfin_proto::{
+    tls::{certificate_files, certificates::Identity},
+    wire::documents,
+};
 use grayfin_types::{ClusterId, plan::Policy, text};
 use serde::Deserialize;
 

@@ -18,18 +18,19 @@ use grayfin_coordinator_core::{
     },
 };
 use grayfin_proto::{
-    certificates::{self, Identity},
-    clock::wall_ms,
-    documents,
-    joining::{self, Fingerprint},
-    server::ClientConnection,
+    net::{
+        joining::{self, Fingerprint},
+        server::ClientConnection,
+    },
+    tls::certificates::{self, Identity},
+    util::clock::wall_ms,
     v1::{
         ControlResponse, CoordinatorJoins, Document, Empty, Greeting, HostJoins, HostName,
         JoinRequest, JoinResponse, KnownCluster, TokenName, TokenRequest, TokenResponse,
         join_request::Who,
         joining_server::{Joining, JoiningServer},
     },
-    wire::{VERSION, WIRE},
+    wire::{VERSION, WIRE, documents},
 };
 use grayfin_types::{
     ClusterId, Code, HostId,
@@ -50,7 +51,7 @@ use crate::{
 // The only call that needs no certificate: joining with a token.
 //
 // It has its own server, which serves nothing else, on connections that TLS has separated from all
-// others (`grayfin_proto::joining`). A wrong token is rejected before anything is persisted.
+// others (`grayfin_proto::net::joining`). A wrong token is rejected before anything is persisted.
 
 /// The timeout for one call, including issuing the certificate.
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);

@@ -9,6 +9,6 @@ const COMMIT: &str = git_version::git_version!(
 );
 
 fn main() -> ExitCode {
-    grayfin_proto::logging::warn_of_test_switches();
+    grayfin_proto::util::logging::warn_of_test_switches();
     grayfin_coordinator::cli::main(std::env::args_os(), COMMIT)
 }

@@ -25,9 +25,9 @@ use grayfin_coordinator_core::{
     status_view::{self, impact, lists},
 };
 use grayfin_proto::{
-    certificates::{self, Identity},
-    clock::wall_ms,
-    server::ClientConnection,
+    net::server::ClientConnection,
+    tls::certificates::{self, Identity},
+    util::clock::wall_ms,
     wire::VERSION,
 };
 use grayfin_types::{

@@ -16,14 +16,14 @@ use grayfin_coordinator_core::{
     ways_out,
 };
 use grayfin_proto::{
-    clock::wall_ms,
-    documents,
-    server::{CallSlot, ConcurrencyLimits},
+    net::server::{CallSlot, ConcurrencyLimits},
+    util::clock::wall_ms,
     v1::{
         self, ControlRequest, ControlResponse, CoordinatorsRequest, CoordinatorsResponse, Document,
         Empty, RevokedCertificates, RolloutName, StartRequest, StartResponse, WatchRequest,
         operator_server::Operator,
     },
+    wire::documents,
 };
 use grayfin_types::{ClusterId, Code, HostId, RolloutId, Seq, Token, plan::PlanRequest};
 use tokio::sync::mpsc;

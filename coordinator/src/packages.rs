@@ -19,14 +19,14 @@ use grayfin_coordinator_core::{
 };
 use grayfin_proto::{
     MESSAGE_MAX,
-    certificates::{self, Identity},
-    documents,
-    server::CallSlot,
+    net::server::CallSlot,
+    tls::certificates::{self, Identity},
     v1::{
-        ControlResponse, Document, Empty, PackageFile, PackageGet, PackageHeld, PackagePiece,
-        PackagePut, PackageReceived, PackageRequest, PackageWanted, PackagesHeld, PackagesWanted,
-        packages_client::PackagesClient, packages_server::Packages,
+        ControlResponse, Document, Empty, PackageChangeRequest, PackageFile, PackageGet,
+        PackageHeld, PackagePiece, PackagePut, PackageReceived, PackageWanted, PackagesHeld,
+        PackagesWanted, packages_client::PackagesClient, packages_server::Packages,
     },
+    wire::documents,
 };
 use grayfin_types::{
     Code, HostId,
@@ -251,10 +251,10 @@ impl Packages for PackageService {
 
     async fn add(
         &self,
-        request: Request<PackageRequest>,
+        request: Request<PackageChangeRequest>,
     ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
-        let PackageRequest { request_id, package, reason } = request.into_inner();
+        let PackageChangeRequest { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;
@@ -288,10 +288,10 @@ impl Packages for PackageService {
 
     async fn remove(
         &self,
-        request: Request<PackageRequest>,
+        request: Request<PackageChangeRequest>,
     ) -> Result<Response<ControlResponse>, Status> {
         let operator = auth::require_operator(&request)?;
-        let PackageRequest { request_id, package, reason } = request.into_inner();
+        let PackageChangeRequest { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
         require_leader(&self.ctx).await?;

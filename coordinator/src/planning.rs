@@ -6,8 +6,8 @@ use grayfin_coordinator_core::{
     Cmd, Response, State, View, apply::requests, decide::site_check, plan, state::rollout, ways_out,
 };
 use grayfin_proto::{
-    documents,
     v1::{StartRequest, StartResponse},
+    wire::documents,
 };
 use grayfin_types::{
     CheckName, ClusterId, Code, DdbVersion, RolloutKind,

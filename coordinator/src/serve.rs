@@ -6,15 +6,16 @@ mod file_limit;
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use grayfin_proto::{
-    MESSAGE_MAX, certificate_files,
-    documents::REQUEST_MAX,
+    MESSAGE_MAX,
+    net::server::{self, Incoming},
     packages::PIECE,
-    server::{self, Incoming},
+    tls::certificate_files,
     v1::{
         admission_server::AdmissionServer, fleet_server::FleetServer, group_server::GroupServer,
         host_agent_link_server::HostAgentLinkServer, notices_server::NoticesServer,
         operator_server::OperatorServer, packages_server::PackagesServer, web_server::WebServer,
     },
+    wire::documents::REQUEST_MAX,
 };
 use tokio::{
     net::TcpListener,

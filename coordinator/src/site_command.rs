@@ -112,7 +112,7 @@ fn output_as_line(output: &[u8]) -> String {
     let stray_bytes =
         if is_truncated { output.iter().take(3).take_while(is_continuation).count() } else { 0 };
     let intact = output.get(stray_bytes..).unwrap_or_default();
-    let text = grayfin_proto::documents::decode(intact).text;
+    let text = grayfin_proto::wire::documents::decode(intact).text;
     text.trim().lines().collect::<Vec<_>>().join(" | ")
 }
 

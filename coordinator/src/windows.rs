@@ -14,9 +14,9 @@ use grayfin_coordinator_core::{
     view::OpenWindow,
 };
 use grayfin_proto::{
-    clock::wall_ms,
-    documents,
+    util::clock::wall_ms,
     v1::{CalendarWanted, CalendarsWanted, Document},
+    wire::documents,
 };
 use grayfin_types::{
     ClusterId, HostId,

@@ -1,27 +1,11 @@
 //! The wire contract: generated messages and services, documents, and what else both ends share:
 //! the TLS set-up, the clock, logging, fail points and manual pages.
 
-pub mod atomic_file;
-pub mod backoff;
-pub mod boot;
-pub mod certificate_files;
-pub mod certificates;
-pub mod client;
-pub mod clock;
-pub mod codec;
-pub mod command_line;
-pub mod dial;
-pub mod documents;
-pub mod facts_delta;
-pub mod failpoint;
-pub mod input;
-pub mod joining;
-pub mod logging;
+pub mod cli;
+pub mod net;
 pub mod packages;
-pub mod recovery_act;
-pub mod server;
-pub mod service;
-pub mod sha256;
+pub mod tls;
+pub mod util;
 pub mod wire;
 
 /// Messages and services generated from `proto/grayfin.proto`.

@@ -23,7 +23,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::client;
+use grayfin_proto::net::client;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, Token, rule::test_breaks_rule,
 };

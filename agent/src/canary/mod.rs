@@ -30,7 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{client::error_chain, documents, v1};
+use grayfin_proto::{net::client::error_chain, v1, wire::documents};
 use grayfin_types::{
     CanaryState, ClusterId, HostId, RolloutId,
     host::NodeSpec,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::text::millis;
 
 use crate::canary::table::PARTS;

@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     RolloutId,
     host::NodeSpec,

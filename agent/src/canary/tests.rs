@@ -278,8 +278,8 @@ async fn a_restarted_host_agent_goes_on_with_new_numbers() {
         }
     }
     // Nobody writes for a moment.
-    let ended = grayfin_proto::clock::wall_ms();
-    while grayfin_proto::clock::wall_ms() < ended + 20 {
+    let ended = grayfin_proto::util::clock::wall_ms();
+    while grayfin_proto::util::clock::wall_ms() < ended + 20 {
         tokio::task::yield_now().await;
     }
     bench.restart();

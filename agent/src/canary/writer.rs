@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{client::error_chain, clock::wall_ms};
+use grayfin_proto::{net::client::error_chain, util::clock::wall_ms};
 use grayfin_types::{
     NodeAlias,
     host::NodeSpec,

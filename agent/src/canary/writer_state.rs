@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::{
     CanaryState, HostId,
     rollout::{CanaryStatus, EngineRows},

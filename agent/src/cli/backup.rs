@@ -9,7 +9,7 @@ use std::{
 use clap::{Args, Subcommand};
 use grayfin_agent_core::entries::BACKUP_TAKEN;
 use grayfin_agent_core::host_sequence::Phase;
-use grayfin_proto::{client::error_chain, command_line};
+use grayfin_proto::{cli::command_line, net::client::error_chain};
 use grayfin_types::{
     Code,
     step::Step,

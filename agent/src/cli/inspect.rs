@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, RolloutId,
     assessment::screen::Notes,
@@ -74,7 +74,7 @@ pub(super) fn doctor(args: &DoctorArgs) -> Result<(), CliError> {
 }
 
 fn parse_version(text: &str) -> Result<DdbVersion, BadVersion> {
-    grayfin_proto::input::normalize_version(text).parse()
+    grayfin_proto::cli::input::normalize_version(text).parse()
 }
 
 /// Runs `doctor --files`. Exits with 1 for a blocking risk, and 3 for an incomplete assessment.

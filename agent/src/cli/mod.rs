@@ -15,10 +15,9 @@ use std::{
 
 use clap::{CommandFactory, Parser, Subcommand};
 use grayfin_proto::{
-    client::{self, error_chain},
-    clock::system_ms,
-    command_line::{self, format_for_stderr},
-    logging,
+    cli::command_line::{self, format_for_stderr},
+    net::client::{self, error_chain},
+    util::{clock::system_ms, logging},
 };
 use grayfin_types::{ClusterId, Code};
 use tokio::signal::unix::{SignalKind, signal};
@@ -140,7 +139,7 @@ fn suggest_other_binary(mut error: clap::Error) -> clap::Error {
 }
 
 fn dispatch(command: &Command) -> Result<(), CliError> {
-    grayfin_proto::certificate_files::install_provider();
+    grayfin_proto::tls::certificate_files::install_provider();
     match command {
         Command::Run(config) => run_agent(&config.file()),
         Command::Join(join) => joining::run(join),
@@ -377,7 +376,7 @@ fn check_coordinators(settings: &AgentConfig, out: &mut impl Write) -> Result<()
 pub(crate) mod tests {
     use std::fs::{self, File};
 
-    use grayfin_proto::{
+    use grayfin_proto::tls::{
         certificate_files::{self, RevocationFile},
         certificates::{self, Identity},
     };

@@ -176,8 +176,9 @@ fn the_word_that_the_stop_script_kills_by_is_refused_where_it_is_ours() {
 fn a_certificate_of_another_host_is_refused_with_a_remedy() {
     let folder = tempfile::tempdir().unwrap();
     let identity = Identity::HostAgent { host: "db2".parse().unwrap(), generation: Generation(1) };
-    grayfin_proto::certificates::create_ca(folder.path()).unwrap();
-    grayfin_proto::certificates::issue(folder.path(), &identity, &folder.path().join("a")).unwrap();
+    grayfin_proto::tls::certificates::create_ca(folder.path()).unwrap();
+    grayfin_proto::tls::certificates::issue(folder.path(), &identity, &folder.path().join("a"))
+        .unwrap();
     let text = GOOD.replace("/c/", &format!("{}/", folder.path().display()));
     let refused = parse(&text).unwrap().check_identity().unwrap_err().to_string();
     let command = "`grayfin pki issue --dir CA --out FILE agent host43`";

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_agent_core::{EntryBody, state::CanaryTask};
-use grayfin_proto::{documents, v1};
+use grayfin_proto::{v1, wire::documents};
 use grayfin_types::{ClusterId, OrderNumber, plan::CanaryOrder, rollout::CanaryStatus};
 
 use crate::{

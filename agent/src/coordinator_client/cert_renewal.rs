@@ -6,8 +6,8 @@ use std::{
 };
 
 use grayfin_proto::{
-    certificate_files::{self, Validity},
-    clock::system_ms,
+    tls::certificate_files::{self, Validity},
+    util::clock::system_ms,
     v1::{Empty, host_agent_link_client::HostAgentLinkClient},
 };
 use grayfin_types::{Code, host::Problem};
@@ -73,7 +73,7 @@ async fn renew(tls: &certificate_files::TlsFiles, channel: Channel) -> Result<u6
     let response = response.map_err(|_| "no answer in time".to_owned())?;
     let certificate = response.map_err(|status| status.message().to_owned())?.into_inner();
     let validity = run_blocking(|| tls.install_renewed(&certificate.pem))
-        .map_err(|e| grayfin_proto::client::error_chain(&e))?;
+        .map_err(|e| grayfin_proto::net::client::error_chain(&e))?;
     Ok(validity.days_left(system_ms()))
 }
 

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use grayfin_proto::client::{Connector, error_chain};
+use grayfin_proto::net::client::{Connector, error_chain};
 use tokio::{task::JoinHandle, time::timeout};
 
 use crate::coordinator_client::CoordinatorClient;

@@ -66,7 +66,9 @@ impl HistoryFile {
     pub(super) fn save(&self) {
         let Some(mark) = self.newest() else { return };
         let bytes = serde_json::to_vec(&mark).map_err(io::Error::from);
-        match bytes.and_then(|bytes| grayfin_proto::atomic_file::write(&self.path, &bytes, 0o600)) {
+        match bytes
+            .and_then(|bytes| grayfin_proto::util::atomic_file::write(&self.path, &bytes, 0o600))
+        {
             Ok(()) => self.marks.lock().saved = Some(mark),
             Err(error) => {
                 tracing::warn!(file = %self.path.display(), %error, "save the coordinators' newest change");

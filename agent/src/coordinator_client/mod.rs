@@ -27,11 +27,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::backoff::{Backoff, jitter};
-use grayfin_proto::{
-    certificate_files::RevocationFile,
-    v1::{self},
-};
+use grayfin_proto::util::backoff::{Backoff, jitter};
+use grayfin_proto::{tls::certificate_files::RevocationFile, v1};
 use grayfin_types::{
     ClusterId, Code, Generation, RolloutId, hooks::TrafficRequest, host::Problem,
     host_sequence::Report, plan::CanaryOrder, rollout::CanaryStatus,

@@ -8,7 +8,7 @@ use grayfin_agent_core::{
     entries::{LeaderEpoch, Order, OrderResponse, Task},
     fence::{self, AuthorityRank, OrderVerdict, PromiseVerdict, Refusal},
 };
-use grayfin_proto::{documents, failpoint, v1};
+use grayfin_proto::{util::failpoint, v1, wire::documents};
 use grayfin_types::{
     Code, HostId, Incarnation, NodeAlias, OrderNumber, Term, Token,
     plan::{Package, Plan, RecoveryPolicy},
@@ -232,7 +232,7 @@ fn validate_package_name(file: &str) -> Result<(), String> {
 
 /// Describes why an order's document cannot be parsed.
 fn describe_parse_error(error: &documents::Error) -> String {
-    let mut message = grayfin_proto::client::error_chain(error);
+    let mut message = grayfin_proto::net::client::error_chain(error);
     if matches!(error, documents::Error::Malformed { .. }) {
         // A newer coordinator may send a field or a value that this build does not know. It must
         // not be ignored: it may be a limit.
@@ -432,7 +432,7 @@ async fn send_permit_request(
 
 #[cfg(test)]
 mod tests {
-    use grayfin_proto::documents;
+    use grayfin_proto::wire::documents;
     use grayfin_types::plan::HostPlan;
 
     use super::*;

@@ -10,8 +10,9 @@ use std::{
 
 use grayfin_agent_core::host_sequence::Phase;
 use grayfin_proto::{
-    MESSAGE_MAX, documents,
+    MESSAGE_MAX,
     v1::{PackageFile, PackageGet, PackageWanted, packages_client::PackagesClient},
+    wire::documents,
 };
 use grayfin_types::{
     ClusterId, Code,

@@ -11,10 +11,7 @@ use std::{
     time::Duration,
 };
 
-use grayfin_proto::{
-    documents,
-    v1::{self},
-};
+use grayfin_proto::{v1, wire::documents};
 use grayfin_types::{
     ClusterId,
     cluster::{BaselineRequest, ChunkFacts, ClusterFacts},

@@ -5,12 +5,13 @@ use std::{sync::Arc, time::Duration};
 use grayfin_agent_core::entries::LeaderEpoch;
 use grayfin_proto::{
     MESSAGE_MAX, WIRE,
-    certificate_files::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT},
-    client::ConnectError,
-    documents,
-    facts_delta::SentFacts,
-    recovery_act,
+    net::client::ConnectError,
+    tls::{
+        certificate_files::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT},
+        recovery_act,
+    },
     v1::{self, from_host, host_agent_link_client::HostAgentLinkClient, to_host},
+    wire::{documents, facts_delta::SentFacts},
 };
 use grayfin_types::{
     Code, HostId, Token,
@@ -92,7 +93,10 @@ impl From<ledger::Error> for SessionEnd {
     fn from(error: ledger::Error) -> Self {
         if error.code() == Code::DiskTooSmall {
             // Nothing was written, and somebody may free disk space.
-            return Self::Broken { worked: false, why: grayfin_proto::client::error_chain(&error) };
+            return Self::Broken {
+                worked: false,
+                why: grayfin_proto::net::client::error_chain(&error),
+            };
         }
         Self::Ledger(error)
     }
@@ -468,7 +472,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         match result {
             ProbeResult::Host(mut facts) => {
                 // Read the clock when sending, because a probe may take a minute.
-                facts.agent_status.wall_ms = Some(grayfin_proto::clock::wall_ms());
+                facts.agent_status.wall_ms = Some(grayfin_proto::util::clock::wall_ms());
                 self.sent_facts.encode(*facts)
             }
             ProbeResult::Cluster(facts) => from_host::Message::ClusterFacts(facts),

@@ -11,7 +11,7 @@ use grayfin_agent_core::{
     state::RecordedSettings,
     temporary_settings::{may_have_pending_calls, planned_changes},
 };
-use grayfin_proto::{clock::wall_ms, documents, v1};
+use grayfin_proto::{util::clock::wall_ms, v1, wire::documents};
 use grayfin_types::{
     ClusterId, Token,
     reason::Observed,

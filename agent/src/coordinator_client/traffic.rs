@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_agent_core::fence;
-use grayfin_proto::{documents, v1};
+use grayfin_proto::{v1, wire::documents};
 use grayfin_types::{ClusterId, hooks::TrafficRequest, traffic::TrafficFacts};
 use tokio::time::{Instant, timeout_at};
 

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::documents;
+use grayfin_proto::wire::documents;
 use grayfin_types::{Code, host::Problem};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;

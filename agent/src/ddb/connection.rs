@@ -2,7 +2,7 @@
 
 use std::{fmt, io, time::Duration};
 
-use grayfin_proto::dial;
+use grayfin_proto::net::dial;
 use tokio::io::{
     AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadHalf, WriteHalf,
 };

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{host::NodeSpec, ids::NodeRole};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -445,7 +445,7 @@ pub fn endpoint(spec: &NodeSpec) -> Endpoint {
 
 #[cfg(test)]
 mod tests {
-    use grayfin_proto::certificates;
+    use grayfin_proto::tls::certificates;
     use tokio::{io::AsyncReadExt, net::TcpListener};
 
     use super::*;

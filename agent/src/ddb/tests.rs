@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use grayfin_proto::certificates::{self, Identity};
+use grayfin_proto::tls::certificates::{self, Identity};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
@@ -556,7 +556,7 @@ fn acceptor(ca: &Path) -> TlsAcceptor {
     certificates::issue(ca, &Identity::Coordinator(1), &ca.join("node")).unwrap();
     let certificate = CertificateDer::from_pem_file(ca.join("node.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(ca.join("node.key")).unwrap();
-    let provider = Arc::new(grayfin_proto::certificate_files::crypto_provider());
+    let provider = Arc::new(grayfin_proto::tls::certificate_files::crypto_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -35,7 +35,7 @@ impl Tls {
             return Err("there is no certificate in it".to_owned());
         }
 
-        let provider = Arc::new(grayfin_proto::certificate_files::crypto_provider());
+        let provider = Arc::new(grayfin_proto::tls::certificate_files::crypto_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?

@@ -10,7 +10,7 @@ pub mod files;
 mod mask;
 mod rows;
 
-use grayfin_proto::command_line::{align_cells, wrap};
+use grayfin_proto::cli::command_line::{align_cells, wrap};
 use std::{
     collections::BTreeMap,
     fs::OpenOptions,

@@ -33,7 +33,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::documents::{DecodedText, decode};
+use grayfin_proto::wire::documents::{DecodedText, decode};
 use parking_lot::{Condvar, Mutex};
 
 use self::dir::parent;
@@ -392,7 +392,9 @@ pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<DecodedText>>
     if !metadata.is_file() {
         return Err(io::Error::other("it is not a file"));
     }
-    Ok(Some(decode(&grayfin_proto::documents::read_limited(file, bytes_max)?).with_line_feeds()))
+    Ok(Some(
+        decode(&grayfin_proto::wire::documents::read_limited(file, bytes_max)?).with_line_feeds(),
+    ))
 }
 
 /// Decodes a program's output line by line: a script's own text may be GBK, and that of its tools

@@ -20,8 +20,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::documents::DecodedText;
-pub(crate) use grayfin_proto::documents::FILE_MAX;
+use grayfin_proto::wire::documents::DecodedText;
+pub(crate) use grayfin_proto::wire::documents::FILE_MAX;
 use grayfin_types::{
     Code, NodeAlias,
     host::{NodeSpec, Problem},
@@ -45,7 +45,7 @@ const COARSE_S: i64 = 2;
 /// Whether a change time (Unix seconds) is old enough that any later change gets a different one. A
 /// file written just after it was read may keep the same timestamp.
 pub(crate) fn is_timestamp_stable(changed_s: i64) -> bool {
-    let now_s = i64::try_from(grayfin_proto::clock::system_ms() / 1_000).unwrap_or(i64::MAX);
+    let now_s = i64::try_from(grayfin_proto::util::clock::system_ms() / 1_000).unwrap_or(i64::MAX);
     changed_s.saturating_add(COARSE_S) < now_s
 }
 

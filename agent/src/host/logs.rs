@@ -13,7 +13,7 @@ use std::{
     time::SystemTime,
 };
 
-use grayfin_proto::documents;
+use grayfin_proto::wire::documents;
 use grayfin_types::{NodeAlias, host::ProcessIdentity, reason::Observed, text::quoted};
 use jiff::{civil::DateTime, tz::TimeZone};
 use parking_lot::Mutex;
@@ -383,7 +383,7 @@ impl LogFollower {
         let Some(started_ms) = started_ms(process) else {
             return Observed::Unknown("the start time of its process cannot be told".to_owned());
         };
-        let now_ms = i64::try_from(grayfin_proto::clock::wall_ms()).unwrap_or(i64::MAX);
+        let now_ms = i64::try_from(grayfin_proto::util::clock::wall_ms()).unwrap_or(i64::MAX);
         self.scan_at(now_ms, alias, process, started_ms, log)
     }
 
@@ -450,7 +450,7 @@ pub fn is_logging_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
         return true;
     }
     let Some(started) = started_ms(process) else { return false };
-    let now = i64::try_from(grayfin_proto::clock::wall_ms()).unwrap_or(i64::MAX);
+    let now = i64::try_from(grayfin_proto::util::clock::wall_ms()).unwrap_or(i64::MAX);
     // The process may have just started, or the log may be rotating.
     if now.saturating_sub(started) <= SILENT_MS {
         return false;

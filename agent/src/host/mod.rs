@@ -16,7 +16,7 @@ pub mod state_dirs;
 
 use std::path::{Path, PathBuf};
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     NodeAlias,
     host::{NodeSpec, ProcessIdentity, ProcessState},
@@ -381,7 +381,7 @@ mod tests {
     fn the_start_of_a_process_is_told_in_wall_clock_time() {
         let own = crate::process::identify(std::process::id()).unwrap().unwrap();
         let started = started_ms(&own).unwrap();
-        let now = i64::try_from(grayfin_proto::clock::wall_ms()).unwrap();
+        let now = i64::try_from(grayfin_proto::util::clock::wall_ms()).unwrap();
         assert!(started <= now + 1000 && now - started < 600_000, "{started} {now}");
     }
 }

@@ -19,7 +19,7 @@ use grayfin_agent_core::{
         self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
     },
 };
-use grayfin_proto::{clock, failpoint};
+use grayfin_proto::util::{clock, failpoint};
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
     host_sequence::{Report, ReportKind, SequenceState},
@@ -87,7 +87,7 @@ pub struct RunnerContext<E> {
     pub ledger: Arc<Ledger>,
     /// This host's configuration.
     pub settings: Arc<AgentConfig>,
-    /// Identifies the machine's current boot; see [`grayfin_proto::boot::boot_id`].
+    /// Identifies the machine's current boot; see [`grayfin_proto::util::boot::boot_id`].
     pub boot_id: String,
     /// The queue for transient reports.
     pub passing: mpsc::Sender<Report>,

@@ -12,7 +12,7 @@ use grayfin_agent_core::{
     staging::{self, StagingAction},
     state,
 };
-use grayfin_proto::failpoint;
+use grayfin_proto::util::failpoint;
 use grayfin_types::{
     Code, OrderNumber, Token, plan,
     step::{Direction, Step},

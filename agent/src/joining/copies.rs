@@ -40,7 +40,7 @@ const fn judge(claim: Option<Claim>, is_other_machine_connected: bool) -> Verdic
 pub(super) fn ensure_original(settings: &AgentConfig, greeting: &Greeting) -> Result<(), CliError> {
     let is_other_boot = |own_id: String| !greeting.boot_id.is_empty() && greeting.boot_id != own_id;
     let is_other_machine_connected =
-        greeting.duplicated || grayfin_proto::boot::boot_id().is_ok_and(is_other_boot);
+        greeting.duplicated || grayfin_proto::util::boot::boot_id().is_ok_and(is_other_boot);
 
     let host = &settings.host;
     let message = match judge(strongest_claim(settings, greeting), is_other_machine_connected) {

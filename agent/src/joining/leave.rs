@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Args;
-use grayfin_proto::{client::error_chain, command_line};
+use grayfin_proto::{cli::command_line, net::client::error_chain};
 use grayfin_types::Code;
 
 use crate::{
@@ -66,7 +66,8 @@ pub(crate) fn run(args: &LeaveArgs) -> Result<(), CliError> {
         ensure_original(&settings, &greeting)?;
     }
 
-    let service_error = |e: grayfin_proto::service::Error| CliError::internal(error_chain(&e));
+    let service_error =
+        |e: grayfin_proto::util::service::Error| CliError::internal(error_chain(&e));
     // Stop before the coordinators are notified: otherwise the host agent would reconnect, and be
     // refused.
     if let Some(service) = active_service {

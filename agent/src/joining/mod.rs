@@ -23,11 +23,13 @@ use std::{
 
 use clap::Args;
 use grayfin_proto::{
-    certificates,
-    client::{error_chain, host_of},
-    command_line,
-    joining::JoinToken,
-    service::Service,
+    cli::command_line,
+    net::{
+        client::{error_chain, host_of},
+        joining::JoinToken,
+    },
+    tls::certificates,
+    util::service::Service,
     v1::{Greeting, JoinResponse, KnownCluster},
 };
 use grayfin_types::{ClusterId, Code, HostId, host::Problem};
@@ -282,7 +284,8 @@ fn store_registration(
 /// Parses a coordinator's address.
 fn parse_address(argument: &str) -> Result<String, CliError> {
     ensure_no_token(argument)?;
-    grayfin_proto::client::parse_address(argument).map_err(|e| CliError::usage(None, e.to_string()))
+    grayfin_proto::net::client::parse_address(argument)
+        .map_err(|e| CliError::usage(None, e.to_string()))
 }
 
 /// Fails if the token itself was typed on the command line, where it is no longer secret.
@@ -367,7 +370,7 @@ fn machine_id(paths: &[&str]) -> String {
         let id = text.trim();
         // `uninitialized`, in an image that has not booted yet.
         (id.len() >= 32)
-            .then(|| grayfin_proto::joining::hash_secret(format!("grayfin {id}").as_bytes()))
+            .then(|| grayfin_proto::net::joining::hash_secret(format!("grayfin {id}").as_bytes()))
     };
     paths.iter().find_map(read).unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use grayfin_proto::{documents, joining::JoinToken, v1::KnownCluster};
+use grayfin_proto::{net::joining::JoinToken, v1::KnownCluster, wire::documents};
 use grayfin_types::{ClusterId, Code, HostId, host::Problem};
 use tokio::runtime::Runtime;
 use toml::Value;
@@ -561,7 +561,7 @@ fn evaluate_credentials(
 pub(crate) mod tests {
     use std::collections::BTreeMap;
 
-    use grayfin_proto::joining::Fingerprint;
+    use grayfin_proto::net::joining::Fingerprint;
     use grayfin_types::{host::NodeSpec, ids::NodeRole};
 
     use super::*;

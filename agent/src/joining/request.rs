@@ -12,16 +12,19 @@ use std::{
 
 use grayfin_proto::{
     WIRE,
-    certificate_files::{RevocationFile, TlsFiles},
-    certificates,
-    client::{CertRejection, ConnectError, error_chain},
-    documents,
-    joining::JoinError,
-    joining::{self, JoinToken},
+    net::{
+        client::{CertRejection, ConnectError, error_chain},
+        joining::{self, JoinError, JoinToken},
+    },
+    tls::{
+        certificate_files::{RevocationFile, TlsFiles},
+        certificates,
+    },
     v1::{
         ControlResponse, Empty, Greeting, HostJoins, JoinRequest, JoinResponse,
         admission_client::AdmissionClient, join_request::Who,
     },
+    wire::documents,
 };
 use grayfin_types::{ClusterId, Code, HostId};
 use serde::Deserialize;
@@ -216,7 +219,7 @@ pub(super) fn renew_certificate(
     ensure_token_names_host(dirs, client, host)?;
 
     ensure_nothing_open(&settings).map_err(|refusal| with_recovery_hint(&settings, refusal))?;
-    let active_service = dirs.service.filter(grayfin_proto::service::Service::is_active);
+    let active_service = dirs.service.filter(grayfin_proto::util::service::Service::is_active);
     if active_service.is_none() {
         ensure_not_running(&settings)?;
     } else if crate::joining::query_own_membership(&settings, client.runtime)?

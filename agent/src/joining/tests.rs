@@ -4,7 +4,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use clap::{Parser, error::ErrorKind};
-use grayfin_proto::joining::Fingerprint;
+use grayfin_proto::net::joining::Fingerprint;
 use grayfin_types::{host::NodeSpec, ids::NodeRole};
 
 use super::*;

@@ -1,5 +1,5 @@
 //! The host agent's named fail points. The available actions are described in
-//! `grayfin_proto::failpoint`.
+//! `grayfin_proto::util::failpoint`.
 //!
 //! There is one before and after each durable write and each action, and a `.torn` one in the
 //! middle of a write. The list is built from the core's own list of steps, so that a new step

@@ -25,7 +25,7 @@ use std::{
 };
 
 use grayfin_agent_core::{LedgerEntry, entries};
-use grayfin_proto::sha256::Sha256;
+use grayfin_proto::util::sha256::Sha256;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::ledger::{

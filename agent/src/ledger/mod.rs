@@ -25,7 +25,7 @@ use std::{
 };
 
 use grayfin_agent_core::{EntryBody, IllegalTransition, LedgerEntry, State, entries};
-use grayfin_proto::{clock, failpoint};
+use grayfin_proto::util::{clock, failpoint};
 use grayfin_types::{
     Code, Generation, HostId, LedgerId, host_sequence::Report, lost_state::LedgerMark,
     rule::rule_enforced,
@@ -369,7 +369,7 @@ impl Ledger {
             match writer.compact(&self.host) {
                 Ok(()) => tracing::info!(position, "compacted the ledger"),
                 Err(error) => {
-                    let reason = grayfin_proto::client::error_chain(&error);
+                    let reason = grayfin_proto::net::client::error_chain(&error);
                     tracing::warn!(reason, "the ledger is not compacted");
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_proto::input::parse_date;
+use grayfin_proto::cli::input::parse_date;
 use grayfin_types::edited_files::{DateConflict, DateSample};
 use jiff::civil::Date;
 

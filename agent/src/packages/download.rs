@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::{client::error_chain, packages::PartialFile};
+use grayfin_proto::{net::client::error_chain, packages::PartialFile};
 use grayfin_types::{Code, text::format_bytes};
 use serde::{Deserialize, Serialize};
 
@@ -302,7 +302,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use data_encoding::HEXLOWER;
-    use grayfin_proto::sha256::Sha256;
+    use grayfin_proto::util::sha256::Sha256;
 
     use super::*;
 

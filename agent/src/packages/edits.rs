@@ -12,8 +12,8 @@ use std::{
 };
 
 use grayfin_proto::{
-    documents,
     packages::{Archive, ArchiveEntry, EntryKind, Plugin, can_be_description},
+    wire::documents,
 };
 use grayfin_types::{
     DdbVersion,

@@ -7,8 +7,8 @@ use std::{
 };
 
 use grayfin_proto::{
-    documents,
     packages::{Archive, DESCRIPTION_BYTES, Plugin, TOP, can_be_description},
+    wire::documents,
 };
 use grayfin_types::packages::PluginArchiveName;
 

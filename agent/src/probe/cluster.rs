@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{client::error_chain, documents::DecodedText};
+use grayfin_proto::{net::client::error_chain, wire::documents::DecodedText};
 use grayfin_types::{
     NodeAlias,
     cluster::{

@@ -3,7 +3,7 @@
 
 mod temporary_settings;
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{NodeAlias, host::NodeSpec, reason::Observed};
 
 use crate::{

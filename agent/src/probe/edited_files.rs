@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     DdbVersion,
     edited_files::{EditChoice, EditedFiles},

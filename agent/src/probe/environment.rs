@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     Code, DdbVersion, VolumePurpose,
     host::{NodeSpec, PackageFacts, Problem, VolumeFacts},

@@ -12,7 +12,7 @@ use std::{
     time::Instant,
 };
 
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::{
     Code, DdbVersion, NodeAlias, ObjectKind, RolloutId, VolumePurpose,
     host::{

@@ -8,7 +8,7 @@ use std::{
     sync::OnceLock,
 };
 
-use grayfin_proto::documents::{self, FILE_MAX};
+use grayfin_proto::wire::documents::{self, FILE_MAX};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias, host::Problem, host::job_stem, ids::NodeRole, reason::Observed,
 };

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{client::error_chain, dial};
+use grayfin_proto::net::{client::error_chain, dial};
 use grayfin_types::{
     Code, DdbVersion,
     host::{LicenceFacts, NodeSpec, Problem},

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_proto::documents::DecodedText;
+use grayfin_proto::wire::documents::DecodedText;
 use grayfin_types::{host::NodeSpec, ids::NodeRole};
 
 use crate::{

@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     Code, NodeAlias, ObjectKind,
     host::{

@@ -45,7 +45,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::dial;
+use grayfin_proto::net::dial;
 use grayfin_types::{
     ClusterId, DdbVersion, Generation, HostId, NodeAlias, RaftGroupKind,
     cluster::{BaselineRequest, ClusterFacts},

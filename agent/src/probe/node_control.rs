@@ -219,7 +219,8 @@ fn unless_accepted(ctx: &Context, mut problem: Problem) -> Option<Problem> {
     }
 
     let detail = &problem.detail;
-    let commands = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
+    let commands =
+        plan.accept_finding_commands(&input.rollout, grayfin_proto::util::clock::wall_ms());
     problem.detail = format!(
         "{detail}. The override covers only what was found at the start. To accept this too: \
          {commands}"

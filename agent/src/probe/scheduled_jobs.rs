@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::{NodeAlias, host::NodeSpec, scheduled_jobs::ScheduledJob};
 
 use crate::{

@@ -8,7 +8,7 @@
 use std::{path::Path, time::Duration};
 
 use data_encoding::HEXLOWER;
-use grayfin_proto::sha256::Sha256;
+use grayfin_proto::util::sha256::Sha256;
 use grayfin_types::{
     rule::check_rule,
     text::{millis, quoted},

@@ -723,7 +723,7 @@ mod tests {
 
     #[test]
     fn the_boot_id_is_stable_while_the_machine_runs() {
-        use grayfin_proto::boot::boot_id;
+        use grayfin_proto::util::boot::boot_id;
         let life = boot_id().unwrap();
         assert_eq!(life, boot_id().unwrap());
         assert!(life.len() > 36 + 1, "{life}");

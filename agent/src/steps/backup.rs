@@ -1,7 +1,7 @@
 //! Step `backup`: engages the interlock, then copies and verifies everything that a rollback could
 //! need.
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{Code, step::Step};
 
 use crate::{

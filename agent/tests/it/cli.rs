@@ -20,8 +20,8 @@ use grayfin_agent_core::{
     },
 };
 use grayfin_proto::{
-    certificates::{self, Identity},
-    failpoint,
+    tls::certificates::{self, Identity},
+    util::failpoint,
 };
 use grayfin_types::{Code, Incarnation, OrderNumber, Term, Token, step::Step};
 

@@ -20,7 +20,7 @@ use crate::double::{
     plan,
 };
 use grayfin_agent::{config::AgentConfig, ledger};
-use grayfin_proto::{failpoint, v1::OrderKind};
+use grayfin_proto::{util::failpoint, v1::OrderKind};
 use grayfin_types::{
     host_sequence::{ReportKind, SequenceState},
     plan::{MaintenanceTurn, Plan},
@@ -62,7 +62,7 @@ fn child() {
         .with_ansi(false)
         .with_writer(std::io::stderr)
         .init();
-    grayfin_proto::certificate_files::install_provider();
+    grayfin_proto::tls::certificate_files::install_provider();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(double::serve(Path::new(&config))).unwrap();
 }

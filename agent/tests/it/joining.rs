@@ -8,8 +8,8 @@ use std::{
 };
 
 use grayfin_proto::{
-    certificates::{self, Identity},
-    command_line::TOKEN,
+    cli::command_line::TOKEN,
+    tls::certificates::{self, Identity},
 };
 use grayfin_types::{Code, Generation, host::HostFacts};
 

@@ -9,8 +9,8 @@ use crate::double::{
     plan,
 };
 use grayfin_proto::{
-    documents,
     v1::{self, OrderKind, host_agent_link_client::HostAgentLinkClient, to_host},
+    wire::documents,
 };
 use grayfin_types::{
     Code, Token,
@@ -659,7 +659,10 @@ async fn a_second_host_agent_on_the_same_folders_ends_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_that_a_revoked_operator_signed_is_refused_until_another_signs() {
-    use grayfin_proto::{certificates, documents, recovery_act};
+    use grayfin_proto::{
+        tls::{certificates, recovery_act},
+        wire::documents,
+    };
     use grayfin_types::{Incarnation, lost_state::RecoveryAct};
 
     let (site, coordinator, agent) = connected().await;
@@ -670,7 +673,7 @@ async fn a_restore_that_a_revoked_operator_signed_is_refused_until_another_signs
         site.files(name)
     };
     let (ann, bob) = (issue("ann"), issue("bob"));
-    let revoke = async |files: &grayfin_proto::certificate_files::TlsFiles| {
+    let revoke = async |files: &grayfin_proto::tls::certificate_files::TlsFiles| {
         let serial = files.serial().unwrap();
         coordinator.world(|world| world.revoked.push(serial.clone()));
         coordinator.cut_until_hello().await;

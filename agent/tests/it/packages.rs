@@ -4,7 +4,7 @@ use std::fs;
 
 use data_encoding::HEXLOWER;
 use grayfin_agent::packages::local_platform;
-use grayfin_proto::{sha256::Sha256, v1::PackageFile};
+use grayfin_proto::{util::sha256::Sha256, v1::PackageFile};
 use grayfin_types::packages::Platform;
 use grayfin_types::packages::{TransferState, file_name};
 

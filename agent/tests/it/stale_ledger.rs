@@ -63,7 +63,7 @@ async fn an_old_copy_proves_what_it_holds_and_goes_on_when_an_operator_readmits_
         world.committed = known;
         world.prove = Some(known);
         world.outbox.clear();
-        world.readmit = Some(grayfin_proto::documents::to_document(&readmit(None)));
+        world.readmit = Some(grayfin_proto::wire::documents::to_document(&readmit(None)));
         world.proofs.clear();
     });
     let agent = RunningAgent::start(&site.path().join("agent.toml"));
@@ -105,7 +105,7 @@ async fn a_writer_of_an_old_ledger_ends_and_does_not_come_back_with_the_readmiss
     coordinator.cut();
     double::eventually("the writer ends", || birds() == ["start 1", "stop 1"]).await;
     coordinator
-        .world(|world| world.readmit = Some(grayfin_proto::documents::to_document(&readmit)));
+        .world(|world| world.readmit = Some(grayfin_proto::wire::documents::to_document(&readmit)));
     coordinator.cut();
     coordinator.readmitted("op-1").await;
     // From here on the ledger counts; the coordinators' next canary is the only one.
@@ -130,7 +130,7 @@ async fn a_writer_of_a_good_ledger_outlives_a_readmission() {
     let (act_id, fenced_up_to) = ("op-1".to_owned(), Token(9));
     let readmit = Readmit { act_id, fenced_up_to, closes: None, orders, forget: false };
     coordinator
-        .world(|world| world.readmit = Some(grayfin_proto::documents::to_document(&readmit)));
+        .world(|world| world.readmit = Some(grayfin_proto::wire::documents::to_document(&readmit)));
     coordinator.cut();
     coordinator.readmitted("op-1").await;
     coordinator.world(|world| world.readmit = None);

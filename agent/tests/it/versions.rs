@@ -3,8 +3,8 @@
 
 use crate::double::{NEW, OLD, RunningAgent, canary, connected, coordinator::Go, plan};
 use grayfin_proto::{
-    documents,
     v1::{Document, OrderKind},
+    wire::documents,
 };
 use grayfin_types::{Code, host_sequence::SequenceState, plan::Plan};
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@ mod service;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use grayfin_proto::{MESSAGE_MAX, documents::REQUEST_MAX};
+use grayfin_proto::{MESSAGE_MAX, wire::documents::REQUEST_MAX};
 use tonic::service::Routes;
 use tonic_health::{ServingStatus, server::HealthReporter};
 

@@ -5,12 +5,12 @@ use std::{pin::Pin, sync::Arc};
 
 use grayfin_coordinator_core::fleet;
 use grayfin_proto::{
-    clock::wall_ms,
-    documents,
+    util::clock::wall_ms,
     v1::{
         ControlAction, ControlRequest, Document, Empty, RolloutName, StartRequest, WatchRequest,
         operator_server::Operator,
     },
+    wire::documents,
 };
 use grayfin_types::{
     ClusterId, Code, RolloutId,

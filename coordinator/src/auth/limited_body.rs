@@ -3,7 +3,7 @@
 
 use std::{pin::Pin, sync::Arc};
 
-use grayfin_proto::server::{CallSlot, ConcurrencyLimits};
+use grayfin_proto::net::server::{CallSlot, ConcurrencyLimits};
 use hyper::body::{Body as HttpBody, Bytes, Frame};
 use tonic::{
     Status,

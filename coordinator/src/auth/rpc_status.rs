@@ -4,7 +4,7 @@
 //! carries its error code in the metadata entry `grayfin-code`, and, if another coordinator is the
 //! known leader, its address in `grayfin-leader`; no client needs to parse the message.
 
-use grayfin_proto::client::ConnectError;
+use grayfin_proto::net::client::ConnectError;
 use grayfin_types::Code;
 use tonic::{
     Status,

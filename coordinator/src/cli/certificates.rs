@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Subcommand;
-use grayfin_proto::certificates::{self, Identity};
+use grayfin_proto::tls::certificates::{self, Identity};
 use grayfin_types::{ClusterId, Generation, HostId};
 use serde_json::json;
 
@@ -149,14 +149,14 @@ mod tests {
         let party = CertSubject::Agent { host: "host43".parse().unwrap(), generation: 2, clusters };
         let issue = PkiCommand::Issue { dir: dir.clone(), out: out.clone(), days: 30, party };
         run(&issue, quiet()).unwrap();
-        let files = grayfin_proto::certificate_files::TlsFiles {
+        let files = grayfin_proto::tls::certificate_files::TlsFiles {
             ca: dir.join("ca.pem"),
             cert: out.with_extension("pem"),
             key: out.with_extension("key"),
         };
         assert_eq!(files.own_identity().unwrap().to_string(), "urn:grayfin:agent:host43:2");
         let lifetime = files.validity().unwrap();
-        let now_ms = grayfin_proto::clock::system_ms();
+        let now_ms = grayfin_proto::util::clock::system_ms();
         assert_eq!((lifetime.days_left(now_ms), lifetime.is_renewal_due(now_ms)), (29, false));
     }
 

@@ -16,12 +16,13 @@ use std::{
 use clap::Args;
 use grayfin_proto::{
     MESSAGE_MAX,
-    certificate_files::{self, CertMismatch, RevocationFile},
-    certificates::Identity,
-    client::{CertRejection, ConnectError, Connector},
-    clock::system_ms,
-    command_line::OUTPUT_HEADING,
-    service::Service,
+    cli::command_line::OUTPUT_HEADING,
+    net::client::{CertRejection, ConnectError, Connector},
+    tls::{
+        certificate_files::{self, CertMismatch, RevocationFile},
+        certificates::Identity,
+    },
+    util::{clock::system_ms, service::Service},
     v1::{
         Document, Empty, Greeting, admission_client::AdmissionClient,
         operator_client::OperatorClient,

@@ -4,8 +4,10 @@ use std::{path::Path, time::Duration};
 
 use clap::{Args, Subcommand};
 use grayfin_proto::{
-    certificate_files,
-    certificates::{self, Identity},
+    tls::{
+        certificate_files,
+        certificates::{self, Identity},
+    },
     v1::{CoordinatorLine, CoordinatorsAction, CoordinatorsRequest, CoordinatorsResponse, Empty},
 };
 use grayfin_types::{Code, Incarnation, text::quoted};

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use clap::{Args, Subcommand};
 use grayfin_proto::{
-    documents::to_document,
     v1::{CampaignAction, CampaignControl, CampaignName, CampaignStart},
+    wire::documents::to_document,
 };
 use grayfin_types::{
     ClusterId, Code, FleetRolloutId,

@@ -10,7 +10,7 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
 use grayfin_language::Language;
-use grayfin_proto::command_line::LanguageOption;
+use grayfin_proto::cli::command_line::LanguageOption;
 use grayfin_types::Code;
 use serde_json::json;
 

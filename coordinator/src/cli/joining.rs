@@ -30,7 +30,7 @@ pub(crate) enum TokenCommand {
         count: u8,
         /// How long it is valid, e.g. `30m`, `1h`
         #[arg(long, value_name = "DURATION", default_value = "1h")]
-        valid: grayfin_proto::input::Duration,
+        valid: grayfin_proto::cli::input::Duration,
         /// For another coordinator (`grayfin setup --join HOST:PORT`), not for a server with
         /// DolphinDB
         #[arg(long, conflicts_with = "host")]

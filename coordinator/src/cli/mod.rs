@@ -32,7 +32,7 @@ mod windows;
 use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
-use grayfin_proto::command_line::{self, LanguageOption, Shell};
+use grayfin_proto::cli::command_line::{self, LanguageOption, Shell};
 use grayfin_types::RolloutId;
 
 use self::{
@@ -80,7 +80,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode 
         cli.language_option.apply();
     }
     warn_of_bare_numbers(&matches, output);
-    grayfin_proto::certificate_files::install_provider();
+    grayfin_proto::tls::certificate_files::install_provider();
     report_outcome(run(&cli, output), output.json)
 }
 
@@ -98,7 +98,7 @@ fn report_clap_error(error: &clap::Error, json: bool) -> ExitCode {
 /// Warns of every duration without a unit, in whichever option it was given.
 fn warn_of_bare_numbers(matches: &clap::ArgMatches, output: Output) {
     let durations = matches.ids().filter_map(|id| {
-        matches.try_get_one::<grayfin_proto::input::Duration>(id.as_str()).ok()?
+        matches.try_get_one::<grayfin_proto::cli::input::Duration>(id.as_str()).ok()?
     });
     durations.filter_map(|it| it.warning()).for_each(|text| output.print_warning(&text));
     if let Some((_, inner)) = matches.subcommand() {
@@ -266,7 +266,7 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
 
 /// `serve`: runs a coordinator until it stops.
 fn run_coordinator(config: &std::path::Path) -> Result<Exit, Error> {
-    grayfin_proto::logging::init_logging();
+    grayfin_proto::util::logging::init_logging();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .on_thread_park(crate::driver::coalesce_wakeups)

@@ -1,7 +1,7 @@
 //! Finds the site's names in what a coordinator sends, so that no screen translates them.
 
 use grayfin_language::{Language, keep_names};
-use grayfin_proto::{documents, v1::Document};
+use grayfin_proto::{v1::Document, wire::documents};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -10,8 +10,10 @@ use std::{
 use grayfin_coordinator_core::status_view::join_alike;
 use grayfin_language::translate;
 use grayfin_proto::{
-    command_line::{self, Stdout},
-    input,
+    cli::{
+        command_line::{self, Stdout},
+        input,
+    },
     v1::ControlResponse,
 };
 use grayfin_types::{Code, reason::Reason};

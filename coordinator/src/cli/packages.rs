@@ -12,14 +12,14 @@ use clap::Subcommand;
 use data_encoding::HEXLOWER;
 use grayfin_proto::{
     MESSAGE_MAX,
-    command_line::sanitize_line,
-    documents::PIECE_SENT,
+    cli::command_line::sanitize_line,
     packages::{Archive, InvalidPackage},
-    sha256::Sha256,
+    util::sha256::Sha256,
     v1::{
-        Empty, PackageFile, PackagePut, PackageReceived, PackageRequest,
+        Empty, PackageChangeRequest, PackageFile, PackagePut, PackageReceived,
         packages_client::PackagesClient,
     },
+    wire::documents::PIECE_SENT,
 };
 use grayfin_types::{
     Code, DdbVersion,
@@ -304,7 +304,7 @@ async fn request_change(
 ) -> Result<(), Error> {
     let (verb, limit) = if add { ("added", ADD_TIMEOUT) } else { ("removed", READ_MAX * 2) };
     let message = format!("`{}` was not {verb}", package.file);
-    let request = PackageRequest {
+    let request = PackageChangeRequest {
         request_id: new_request_id(),
         package: Some(package),
         reason: reason.to_owned(),
@@ -745,7 +745,7 @@ fn describe_transfer(host: &HostCopy, total: u64) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use grayfin_proto::documents::{self, REQUEST_MAX};
+    use grayfin_proto::wire::documents::{self, REQUEST_MAX};
 
     use super::*;
 

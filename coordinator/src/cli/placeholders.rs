@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ffi::OsString, path::Path};
 
 use clap::FromArgMatches;
 use grayfin_language::translate;
-use grayfin_proto::command_line::LanguageOption;
+use grayfin_proto::cli::command_line::LanguageOption;
 use grayfin_types::start_command::{FIXED_VERSION, YOUR_REASON};
 
 use crate::cli::output::{Error, Output};

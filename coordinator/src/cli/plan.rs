@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::Args;
 use grayfin_language::translate;
 use grayfin_proto::{
-    documents,
     v1::{StartRequest, StartResponse},
+    wire::documents,
 };
 use grayfin_types::{
     CheckName, ClusterId, RolloutId, RolloutKind,
@@ -239,7 +239,7 @@ fn check_start_time(request: &PlanRequest, output: Output) -> Result<(), Error> 
         .schedule
         .not_before
         .as_ref()
-        .map(|it| grayfin_proto::clock::wall_ms().saturating_sub(it.at_ms));
+        .map(|it| grayfin_proto::util::clock::wall_ms().saturating_sub(it.at_ms));
     let Some(time) = past_ms.filter(|ms| *ms > PAST_MAX_MS).map(format_duration) else {
         return Ok(());
     };
@@ -279,7 +279,7 @@ fn start_prompt(plan: &Plan) -> String {
     let cluster = &plan.cluster;
     let target = &plan.target;
     let start_time = plan.schedule.not_before.as_ref();
-    let start_time = start_time.filter(|it| it.at_ms > grayfin_proto::clock::wall_ms());
+    let start_time = start_time.filter(|it| it.at_ms > grayfin_proto::util::clock::wall_ms());
 
     match (plan.kind(), start_time.map(|it| &it.text)) {
         (RolloutKind::Restart | RolloutKind::Isolation, None) => {

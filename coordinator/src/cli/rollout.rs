@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use grayfin_proto::command_line;
+use grayfin_proto::cli::command_line;
 use grayfin_proto::v1::{ControlAction, ControlRequest};
 use grayfin_types::{ClusterId, Code, HostId, RolloutId, rollout::RolloutStatus};
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use grayfin_coordinator_core::advice::{data_loss, operator_actions};
 use grayfin_proto::{
-    clock::system_ms,
+    util::clock::system_ms,
     v1::{Empty, RolloutName},
 };
 use grayfin_types::{

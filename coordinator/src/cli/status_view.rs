@@ -59,7 +59,7 @@ pub(crate) fn from_status(status: &RolloutStatus) -> StatusView {
     let derive = || {
         grayfin_coordinator_core::status_view::from_status(
             status,
-            grayfin_proto::clock::system_ms(),
+            grayfin_proto::util::clock::system_ms(),
         )
     };
     status.situation.clone().unwrap_or_else(derive)

@@ -6,7 +6,7 @@ mod screen;
 pub(crate) use self::screen::{Screen, TerminalSize};
 use crate::event_text::format_timestamp;
 use grayfin_language::translate;
-use grayfin_proto::command_line::{align_cells, sanitize_line, wrap};
+use grayfin_proto::cli::command_line::{align_cells, sanitize_line, wrap};
 use jiff::tz::TimeZone;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 

@@ -13,8 +13,7 @@ use std::{
 use clap::Args;
 use grayfin_coordinator_core::{advice::turns::ToolExit, gates, status_view::describe_waits};
 use grayfin_proto::{
-    backoff::Backoff,
-    boot::boot_id,
+    util::{backoff::Backoff, boot::boot_id},
     v1::{ControlAction, ControlRequest, RolloutName},
 };
 use grayfin_types::{
@@ -62,7 +61,7 @@ pub(crate) struct TurnArgs {
     host: HostId,
     /// How long to wait for the turn
     #[arg(long, value_name = "DURATION", default_value = "1h")]
-    wait: grayfin_proto::input::Duration,
+    wait: grayfin_proto::cli::input::Duration,
     /// Ignore a check, with a reason for the event log; may be repeated
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,

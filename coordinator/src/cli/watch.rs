@@ -8,7 +8,7 @@ use std::{pin::pin, time::Duration};
 
 use grayfin_coordinator_core::status_view::describe_canary;
 use grayfin_proto::{
-    client::ConnectError,
+    net::client::ConnectError,
     v1::{Document, Empty, WatchRequest},
 };
 use grayfin_types::{
@@ -675,7 +675,9 @@ mod tests {
                 previous: String::new(),
                 hash: String::new(),
             };
-            shown.print_event(&event, &grayfin_proto::documents::to_document(&event)).unwrap();
+            shown
+                .print_event(&event, &grayfin_proto::wire::documents::to_document(&event))
+                .unwrap();
             Instant::now() >= shown.reminder_at
         };
         assert!(

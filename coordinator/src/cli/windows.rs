@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use grayfin_proto::{
     MESSAGE_MAX,
-    documents::{self, REQUEST_MAX},
-    input::{self, Moment},
+    cli::input::{self, Moment},
     v1::{Empty, FleetSettings, FreezeRequest, fleet_client::FleetClient},
+    wire::documents::{self, REQUEST_MAX},
 };
 use grayfin_types::{
     ClusterId, Code,
@@ -550,7 +550,7 @@ fn describe_span(span: &Span, zone: &TimeZone) -> String {
 
 #[cfg(test)]
 mod tests {
-    use grayfin_proto::documents;
+    use grayfin_proto::wire::documents;
     use grayfin_types::fleet::{Calendar, WindowStatus};
 
     use super::*;

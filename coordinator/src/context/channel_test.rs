@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::notifications::Notification;
 use tokio::task::JoinSet;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::{Code, RolloutId, notifications::Notification, text::format_utc};
 use parking_lot::{Mutex, MutexGuard};
 

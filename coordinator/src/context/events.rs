@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use grayfin_proto::{documents, v1::Document};
+use grayfin_proto::{v1::Document, wire::documents};
 use grayfin_types::{RolloutId, Seq};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;

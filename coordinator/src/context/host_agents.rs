@@ -17,8 +17,9 @@ use grayfin_coordinator_core::{
     state::{OrderBody, OrderKind},
 };
 use grayfin_proto::{
-    documents, failpoint,
+    util::failpoint,
     v1::{self, Authority, ToHost, to_host::Message},
+    wire::documents,
 };
 use grayfin_types::{ClusterId, HostId, OrderNumber, Token, lost_state::HistoryMark};
 use parking_lot::{Mutex, MutexGuard};

@@ -23,7 +23,7 @@ impl CoordinatorContext {
         CoordinatorFacts {
             config_file: config_file.as_ref().unwrap_or(&config.file).display().to_string(),
             has_peers: self.store.members().len() > 1,
-            boot_id: grayfin_proto::boot::boot_id().ok(),
+            boot_id: grayfin_proto::util::boot::boot_id().ok(),
             utc_offset_ms: i64::from(jiff::ZonedDateTime::now().offset().seconds()) * 1_000,
             free_bytes: own_space.into_iter().collect(),
             free_floor_bytes: config.policy.free_floor_bytes,

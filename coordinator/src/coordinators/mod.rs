@@ -9,8 +9,10 @@ use grayfin_coordinator_core::{
     state::{GroupAction, GroupChangeRecord, joining::GroupChangeRequest},
 };
 use grayfin_proto::{
-    certificate_files,
-    certificates::{self, Identity},
+    tls::{
+        certificate_files,
+        certificates::{self, Identity},
+    },
     v1::{
         ControlResponse, CoordinatorLine, CoordinatorsAct, CoordinatorsAction, CoordinatorsRequest,
         CoordinatorsResponse, Empty, Introduction, group_client::GroupClient,

@@ -8,8 +8,8 @@ use std::{
 };
 
 use grayfin_proto::{
-    certificate_files,
-    client::error_chain,
+    net::client::error_chain,
+    tls::certificate_files,
     v1::{Empty, Introduction, Known, Sealed, group_client::GroupClient, group_server::Group},
 };
 use grayfin_types::{Code, Incarnation};
@@ -521,7 +521,7 @@ pub async fn wait_until_removed(
 
 #[cfg(test)]
 mod tests {
-    use grayfin_proto::certificate_files;
+    use grayfin_proto::tls::certificate_files;
 
     use super::*;
 

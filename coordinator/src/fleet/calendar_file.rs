@@ -8,7 +8,7 @@ mod labels;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_proto::input::parse_date;
+use grayfin_proto::cli::input::parse_date;
 use grayfin_types::text::{quoted, truncate_foreign};
 use jiff::civil::Date;
 

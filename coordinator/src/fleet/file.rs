@@ -9,8 +9,8 @@ use std::{
 };
 
 use grayfin_proto::{
-    documents,
-    input::{self, Duration},
+    cli::input::{self, Duration},
+    wire::documents,
 };
 use grayfin_types::{
     ClusterId,

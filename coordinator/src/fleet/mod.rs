@@ -24,11 +24,11 @@ use grayfin_coordinator_core::{
     },
 };
 use grayfin_proto::{
-    documents,
     v1::{
         self, CampaignControl, CampaignName, CampaignStart, CampaignStarted, ControlResponse,
         Document, Empty, FleetSettings, FreezeRequest, fleet_server::Fleet,
     },
+    wire::documents,
 };
 use grayfin_types::{
     CheckName, ClusterId, Code, DdbVersion, FleetRolloutId, Remedy,
@@ -234,11 +234,11 @@ impl Fleet for FleetService {
         let message = request.into_inner();
 
         // Normalize the selector here too: a client may send it as it was typed.
-        let select = grayfin_proto::input::parse_selector(&message.select)
+        let select = grayfin_proto::cli::input::parse_selector(&message.select)
             .map_err(|why| bad_request(&why))?;
         let state = self.ctx.store.state();
         let clusters = state.fleet.settings().into_iter().flat_map(|it| it.clusters.values());
-        let select = grayfin_proto::input::respell(&select, clusters.map(|it| &it.labels));
+        let select = grayfin_proto::cli::input::respell(&select, clusters.map(|it| &it.labels));
         drop(state);
 
         // `end` is the ID of the freeze to end, or 0 to add a freeze.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_proto::input::fold;
+use grayfin_proto::cli::input::fold;
 use grayfin_types::{
     ClusterId,
     fleet::{Calendar, ClusterSettings, FleetConfig, FleetOverview, Strategy},

@@ -13,8 +13,9 @@ use grayfin_coordinator_core::{
     view::{AgentConnection, Fence},
 };
 use grayfin_proto::{
-    WIRE, documents,
+    WIRE,
     v1::{self, Hello, to_host},
+    wire::documents,
 };
 use grayfin_types::{
     ClusterId, Code, Generation, HostId, LedgerId, OrderNumber, RolloutId, Token,

@@ -8,12 +8,13 @@ use grayfin_coordinator_core::{
     Cmd, State, state::commands::CanaryReported, view::AgentConnection,
 };
 use grayfin_proto::{
-    certificates::{self, Identity},
-    dial, documents,
+    net::dial,
+    tls::certificates::{self, Identity},
     v1::{
         self, CalendarsWanted, Certificate, Document, Empty, FromHost, Hello, ToHost, Welcome,
         from_host, host_agent_link_server::HostAgentLink, to_host,
     },
+    wire::documents,
 };
 use grayfin_types::{
     Code, HostId,

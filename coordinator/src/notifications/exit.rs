@@ -7,7 +7,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::status_view::impact::ImpactSummary;
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::{
     Code,
     notifications::{Notification, NotificationKind},

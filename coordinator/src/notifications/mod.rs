@@ -16,7 +16,7 @@ use grayfin_coordinator_core::{
     status_view::impact, ways_out,
 };
 use grayfin_proto::{
-    clock::wall_ms,
+    util::clock::wall_ms,
     v1::{Empty, NoticeWay, NoticesTried, notices_server::Notices},
 };
 use grayfin_types::{Code, notifications::Notification, text::millis};

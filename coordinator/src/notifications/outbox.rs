@@ -13,7 +13,7 @@ use grayfin_coordinator_core::{
     advice::notifications::{is_pause, is_success},
     state::code_policy::code_policy,
 };
-use grayfin_proto::backoff::Backoff;
+use grayfin_proto::util::backoff::Backoff;
 use grayfin_types::{
     Code,
     notifications::{Notification, NotificationKind},

@@ -317,7 +317,7 @@ mod tests {
     #[tokio::test]
     async fn obscure_failures_name_their_cause() {
         let dir = tempfile::tempdir().unwrap();
-        grayfin_proto::certificate_files::install_provider();
+        grayfin_proto::tls::certificate_files::install_provider();
         // As `openssl req -x509` makes it.
         let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -326,7 +326,7 @@ mod tests {
         std::fs::write(dir.path().join("ca"), certificate.pem()).unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
         let config = ServerConfig::builder_with_provider(
-            grayfin_proto::certificate_files::crypto_provider().into(),
+            grayfin_proto::tls::certificate_files::crypto_provider().into(),
         );
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = config.with_single_cert(vec![certificate.der().clone()], key).unwrap();
@@ -364,10 +364,10 @@ mod tests {
         std::fs::write(dir.path().join("ours"), ours.cert.pem()).unwrap();
         std::fs::write(dir.path().join("other"), other.cert.pem()).unwrap();
         std::fs::write(dir.path().join("password"), "s3cret\n").unwrap();
-        grayfin_proto::certificate_files::install_provider();
+        grayfin_proto::tls::certificate_files::install_provider();
         let key = PrivateKeyDer::try_from(ours.signing_key.serialize_der()).unwrap();
         let config = ServerConfig::builder_with_provider(
-            grayfin_proto::certificate_files::crypto_provider().into(),
+            grayfin_proto::tls::certificate_files::crypto_provider().into(),
         );
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = config.with_single_cert(vec![ours.cert.der().clone()], key).unwrap();

@@ -17,7 +17,7 @@ use grayfin_coordinator_core::{
     status_view::impact::ImpactSummary,
 };
 use grayfin_language::Language;
-use grayfin_proto::{clock::wall_ms, documents};
+use grayfin_proto::{util::clock::wall_ms, wire::documents};
 use grayfin_types::{
     Code,
     notifications::{Notification, NotificationKind},

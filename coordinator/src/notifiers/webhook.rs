@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use grayfin_proto::{client::error_chain, clock::system_ms, documents};
+use grayfin_proto::{net::client::error_chain, util::clock::system_ms, wire::documents};
 use reqwest::{
     Client, Proxy, Response, StatusCode, Url,
     header::{CONTENT_TYPE, RETRY_AFTER},
@@ -193,7 +193,7 @@ async fn tls_config(ca: Option<&Path>, needs_roots: bool) -> Result<ClientConfig
     if needs_roots {
         roots.add_parsable_certificates(load_root_certificates(ca).await?);
     }
-    let provider = Arc::new(grayfin_proto::certificate_files::crypto_provider());
+    let provider = Arc::new(grayfin_proto::tls::certificate_files::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
     let mut config = config.with_root_certificates(roots).with_no_client_auth();
@@ -226,7 +226,7 @@ mod tests {
         std::fs::write(ca, identity.cert.pem()).unwrap();
         let certificate = identity.cert.der().clone();
         let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
-        let provider = Arc::new(grayfin_proto::certificate_files::crypto_provider());
+        let provider = Arc::new(grayfin_proto::tls::certificate_files::crypto_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

@@ -13,7 +13,7 @@ use std::{
 
 use data_encoding::HEXLOWER;
 use grayfin_coordinator_core::FORMAT_VERSION;
-use grayfin_proto::{clock::system_ms, sha256::Sha256};
+use grayfin_proto::util::{clock::system_ms, sha256::Sha256};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, backup::Backup, params};
 use serde::{Serialize, de::DeserializeOwned};

@@ -13,7 +13,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{Response, StampedCmd, State, apply::Violation};
-use grayfin_proto::client::{ConnectError, error_chain};
+use grayfin_proto::net::client::{ConnectError, error_chain};
 use grayfin_types::{Code, RolloutId, Seq, Term};
 use openraft::{
     ChangeMembers, Config, Membership, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy,
@@ -65,7 +65,7 @@ pub struct Options {
     /// The address at which others reach it.
     pub address: String,
     /// Certificate files for calls to the others.
-    pub tls: grayfin_proto::certificate_files::TlsFiles,
+    pub tls: grayfin_proto::tls::certificate_files::TlsFiles,
     /// Heartbeat interval and election timeouts.
     pub timing: crate::config::RaftConfig,
     /// If set, an empty directory becomes a group of one; otherwise the coordinator waits to be

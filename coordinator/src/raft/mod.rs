@@ -22,7 +22,7 @@ use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd, State,
     apply::{Violation, requests},
 };
-use grayfin_proto::{clock::wall_ms, failpoint::hit_fail_point};
+use grayfin_proto::util::{clock::wall_ms, failpoint::hit_fail_point};
 use grayfin_types::{Code, Incarnation, RolloutId, Seq, Term, events::Event, text::millis};
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
@@ -107,7 +107,7 @@ pub enum Error {
 /// The engine takes storage errors in this form, and shows only their text.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
-        Self::other(grayfin_proto::client::error_chain(&error))
+        Self::other(grayfin_proto::net::client::error_chain(&error))
     }
 }
 
@@ -433,7 +433,7 @@ pub fn monotonic_ms() -> u64 {
     millis(elapsed).saturating_add(ORIGIN_MS)
 }
 
-// The coordinator's fail points. Their actions and syntax are in `grayfin_proto::failpoint`.
+// The coordinator's fail points. Their actions and syntax are in `grayfin_proto::util::failpoint`.
 //
 // `commit.KIND.before` is hit when a command of this kind is about to be proposed,
 // `commit.KIND.after` when it is committed and applied, but no response has been sent. The kinds

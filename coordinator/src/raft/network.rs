@@ -9,7 +9,8 @@ use std::{
 
 use grayfin_coordinator_core::FORMAT_VERSION;
 use grayfin_proto::{
-    MESSAGE_MAX, certificate_files,
+    MESSAGE_MAX,
+    tls::certificate_files,
     v1::{Sealed, group_client::GroupClient},
 };
 use openraft::{

@@ -251,7 +251,10 @@ impl StateMachine {
         let machine = self.clone();
         let result = run_blocking(move || work(&machine)).await;
         result.inspect_err(|error| {
-            tracing::error!(error = grayfin_proto::client::error_chain(error), "write the state");
+            tracing::error!(
+                error = grayfin_proto::net::client::error_chain(error),
+                "write the state"
+            );
             self.health.send_modify(|health| health.failed = true);
         })
     }

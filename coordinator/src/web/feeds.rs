@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::body::Bytes;
 use grayfin_language::Language;
-use grayfin_proto::{command_line::sanitize, server::CallSlot, v1::PageRequest};
+use grayfin_proto::{cli::command_line::sanitize, net::server::CallSlot, v1::PageRequest};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use data_encoding::HEXLOWER;
-use grayfin_proto::server::KeyMaterial;
+use grayfin_proto::net::server::KeyMaterial;
 use parking_lot::Mutex;
 use ring::hmac;
 

@@ -22,12 +22,14 @@ use std::{sync::Arc, time::Duration};
 use grayfin_coordinator_core::View;
 use grayfin_proto::{
     MESSAGE_MAX,
-    certificate_files::{self, TlsFiles, Validity},
-    certificates,
-    client::error_chain,
-    clock::{system_ms, wall_ms},
-    documents, server,
+    net::{client::error_chain, server},
+    tls::{
+        certificate_files::{self, TlsFiles, Validity},
+        certificates,
+    },
+    util::clock::{system_ms, wall_ms},
     v1::{Document, Empty, PageRequest, WebLink, web_client::WebClient, web_server::Web},
+    wire::documents,
 };
 use grayfin_types::Code;
 use jiff::tz::TimeZone;

@@ -3,7 +3,7 @@
 
 use grayfin_coordinator_core::{State, View};
 use grayfin_language::{Language, translate};
-use grayfin_proto::command_line::sanitize;
+use grayfin_proto::cli::command_line::sanitize;
 use grayfin_types::{
     fleet::{FleetRolloutState, FleetRolloutStatus},
     health::{ClusterHealth, HealthLevel},

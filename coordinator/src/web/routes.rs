@@ -17,7 +17,7 @@ use axum::{
 };
 use data_encoding::BASE64URL_NOPAD;
 use grayfin_language::Language;
-use grayfin_proto::{clock::system_ms, server::ConcurrencyLimits, v1::PageRequest};
+use grayfin_proto::{net::server::ConcurrencyLimits, util::clock::system_ms, v1::PageRequest};
 use maud::{Html, html};
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};

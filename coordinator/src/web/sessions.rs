@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::atomic_file;
+use grayfin_proto::util::atomic_file;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

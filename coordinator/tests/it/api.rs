@@ -4,7 +4,7 @@ use grayfin_coordinator::api::v1::{
     self, cluster_service_client::ClusterServiceClient, event::Detail,
     rollout_service_client::RolloutServiceClient, rollout_spec::Kind,
 };
-use grayfin_proto::certificates::Identity;
+use grayfin_proto::tls::certificates::Identity;
 use grayfin_types::{Code, Generation};
 use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt;

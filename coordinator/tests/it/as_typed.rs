@@ -6,7 +6,7 @@ use grayfin_coordinator::config::Config;
 use grayfin_coordinator_core::Cmd;
 use grayfin_language::{Language, catalogue::LONE_WORDS};
 use grayfin_proto::{
-    certificates::Identity,
+    tls::certificates::Identity,
     v1::{PageRequest, web_client::WebClient},
 };
 use grayfin_types::HostId;

@@ -3,15 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_proto::{
-    MESSAGE_MAX, certificate_files,
-    certificates::{self, Identity},
-    clock::system_ms,
-    documents::REQUEST_MAX,
+    MESSAGE_MAX,
+    tls::{
+        certificate_files,
+        certificates::{self, Identity},
+    },
+    util::clock::system_ms,
     v1::{
         CoordinatorsAction, CoordinatorsRequest, Document, Empty, FleetSettings, Hello, Sealed,
         StartRequest, fleet_client::FleetClient, group_client::GroupClient,
         host_agent_link_client::HostAgentLinkClient, operator_client::OperatorClient,
     },
+    wire::documents::REQUEST_MAX,
 };
 use grayfin_types::Generation;
 use tokio::{io::AsyncReadExt, net::TcpStream, sync::mpsc};

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity};
+use grayfin_proto::tls::{certificate_files::TlsFiles, certificates::Identity};
 use grayfin_types::{
     events::{Event, EventBody},
     plan::PlanResponse,

@@ -18,7 +18,7 @@ use grayfin_coordinator_core::{
         rollout::RolloutStart,
     },
 };
-use grayfin_proto::{
+use grayfin_proto::tls::{
     certificate_files,
     certificates::{self, Identity},
 };

@@ -12,9 +12,9 @@ use grayfin_coordinator::{
     serve::{CoordinatorHandle, Error},
 };
 use grayfin_proto::{
-    certificates::Identity,
-    documents,
+    tls::certificates::Identity,
     v1::{Document, StartRequest, operator_client::OperatorClient},
+    wire::documents,
 };
 use grayfin_types::plan::{PlanRequest, Policy};
 use tokio::task::JoinSet;

@@ -6,8 +6,9 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 use grayfin_coordinator::raft;
 use grayfin_coordinator_core::Cmd;
 use grayfin_proto::{
-    documents, failpoint,
+    util::failpoint,
     v1::{ControlAction, ControlRequest, Empty, RolloutName, StartRequest, operator_client},
+    wire::documents,
 };
 use grayfin_types::{
     plan::{CanarySpec, PlanRequest, RecoveryPolicy},

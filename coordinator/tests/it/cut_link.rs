@@ -3,7 +3,7 @@
 use std::{env, process::Command, sync::Arc, time::Duration};
 
 use grayfin_proto::{
-    certificates::Identity,
+    tls::certificates::Identity,
     v1::{Empty, host_agent_link_client::HostAgentLinkClient},
 };
 use grayfin_types::Generation;

@@ -1,12 +1,12 @@
 //! A fleet rollout through the real services: who may do what, and that the driver takes clusters their turn.
 
 use grayfin_proto::{
-    certificates::Identity,
-    documents,
+    tls::certificates::Identity,
     v1::{
         CampaignAction, CampaignControl, CampaignName, CampaignStart, Empty, FleetSettings,
         FreezeRequest, fleet_client::FleetClient,
     },
+    wire::documents,
 };
 use grayfin_types::{
     fleet::{

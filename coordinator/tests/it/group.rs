@@ -11,7 +11,7 @@ use grayfin_coordinator::{
 };
 use grayfin_coordinator_core::{Cmd, FORMAT_VERSION, Response};
 use grayfin_proto::{
-    certificates::Identity,
+    tls::certificates::Identity,
     v1::{Sealed, group_client::GroupClient, group_server::GroupServer},
 };
 use grayfin_types::{Incarnation, Seq};

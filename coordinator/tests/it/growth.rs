@@ -11,7 +11,7 @@ use grayfin_coordinator_core::{
     state::{GroupAction, joining::GroupChangeRequest},
 };
 use grayfin_proto::{
-    certificates::Identity,
+    tls::certificates::Identity,
     v1::{
         ControlResponse, CoordinatorsAction, CoordinatorsRequest, CoordinatorsResponse, Empty,
         RolloutName, Sealed, group_client::GroupClient,

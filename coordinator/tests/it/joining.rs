@@ -5,9 +5,11 @@ use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc, time::Duration};
 use grayfin_coordinator::{config::Config, serve::CoordinatorHandle};
 use grayfin_proto::{
     WIRE,
-    certificate_files::TlsFiles,
-    certificates::{self, Identity},
-    joining::{self, Fingerprint, JoinToken},
+    net::joining::{self, Fingerprint, JoinToken},
+    tls::{
+        certificate_files::TlsFiles,
+        certificates::{self, Identity},
+    },
     v1::{
         CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, Empty, FromHost, HostJoins,
         HostName, JoinRequest, JoinResponse, PackageGet, Refusal, TokenRequest,
@@ -328,7 +330,7 @@ fn without_a_certificate_joining_is_all_that_can_be_reached() {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(files.issuer().unwrap()).unwrap();
         let mut config = rustls::ClientConfig::builder_with_provider(
-            grayfin_proto::certificate_files::crypto_provider().into(),
+            grayfin_proto::tls::certificate_files::crypto_provider().into(),
         )
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -11,13 +11,13 @@ use grayfin_coordinator::{
     raft::sha256_hex,
 };
 use grayfin_proto::{
-    certificates::Identity,
-    documents,
     packages::PIECE,
+    tls::certificates::Identity,
     v1::{
-        Document, Empty, PackageFile, PackageGet, PackagePut, PackageRequest,
+        Document, Empty, PackageChangeRequest, PackageFile, PackageGet, PackagePut,
         packages_client::PackagesClient,
     },
+    wire::documents,
 };
 use grayfin_types::{
     Generation,
@@ -88,9 +88,9 @@ fn put(package: &PackageFile, offset: u64, data: &[u8]) -> PackagePut {
     PackagePut { package: Some(package.clone()), offset, data: data.to_vec() }
 }
 
-fn wish(id: &str, package: &PackageFile) -> PackageRequest {
+fn wish(id: &str, package: &PackageFile) -> PackageChangeRequest {
     let (request_id, package) = (id.to_owned(), Some(package.clone()));
-    PackageRequest { request_id, package, reason: String::new() }
+    PackageChangeRequest { request_id, package, reason: String::new() }
 }
 
 /// Sends everything that is missing, and adds it. The pieces are as large as those of older command lines.

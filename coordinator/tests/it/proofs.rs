@@ -14,9 +14,9 @@ use grayfin_coordinator_core::{
     state::proofs::{ProofFact, ProofObservation},
 };
 use grayfin_proto::{
-    certificates::Identity,
-    documents,
+    tls::certificates::Identity,
     v1::{CampaignStart, fleet_client::FleetClient},
+    wire::documents,
 };
 use grayfin_types::{
     fleet::{FleetRequest, RolloutOptions},

@@ -10,7 +10,7 @@ use grayfin_coordinator_core::{
     Response, State,
     state::{GroupAction, commands::ControlAction},
 };
-use grayfin_proto::{certificates::Identity, recovery_act};
+use grayfin_proto::tls::{certificates::Identity, recovery_act};
 use grayfin_types::{Incarnation, Seq, lost_state::RecoveryAct, rollout::RolloutState};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 

@@ -5,7 +5,7 @@ use std::fs;
 use grayfin_coordinator::api::v1;
 use grayfin_coordinator_core::Cmd;
 use grayfin_proto::{
-    certificates::Identity,
+    tls::certificates::Identity,
     v1::{PageRequest, web_client::WebClient},
 };
 use grayfin_types::{
@@ -149,8 +149,15 @@ fn a_compatibility_waiver_is_on_the_first_screen() {
         let (running, _fakes) = lab.up().await;
         let Cmd::Start(mut start) = common::start("a") else { panic!("it is a start") };
         let source = "ann: tested: it works".to_owned();
-        start.plan.compatibility.evidence =
-            Some(Evidence { kind: EvidenceKind::Operator, source, first: false, operator: None });
+        start.plan.compatibility.evidence = Some(Evidence {
+            kind: EvidenceKind::Operator,
+            source,
+            first: false,
+            operator: Some(grayfin_types::text::Attribution {
+                by: "ann".to_owned(),
+                reason: "tested: it works".to_owned(),
+            }),
+        });
         running.context().store.propose_all(vec![Cmd::Start(start)]).await.unwrap();
         let (summary, text) = report(&lab, "r-a", "en").await;
         let waiver = json!({ "kind": "compatibility", "subject": "", "by": "ann", "reason": "tested: it works" });

@@ -1,8 +1,8 @@
 //! A request does what it says, or is refused: the traps of a client that is not the command line.
 
 use grayfin_proto::{
-    documents,
     v1::{ControlAction, ControlRequest, RolloutName, StartRequest},
+    wire::documents,
 };
 use grayfin_types::rollout::{RolloutState, RolloutStatus};
 use serde_json::json;

@@ -122,7 +122,7 @@ impl Lab {
     }
 
     async fn plan(&self) -> PlanResponse {
-        let request = grayfin_proto::documents::to_document(&plan_request());
+        let request = grayfin_proto::wire::documents::to_document(&plan_request());
         read(operator(&self.pki, self.port).plan(request).await.unwrap().get_ref())
     }
 

@@ -8,8 +8,8 @@ use std::{
 
 use grayfin_coordinator::config::{self, Config};
 use grayfin_proto::{
-    certificates::Identity,
-    failpoint,
+    tls::certificates::Identity,
+    util::failpoint,
     v1::{Empty, RolloutName, WatchRequest},
 };
 use grayfin_types::{

@@ -12,13 +12,12 @@ use grayfin_coordinator_core::{
     state::commands::{ControlAction, Register},
 };
 use grayfin_proto::{
-    certificates::Identity,
-    documents,
-    facts_delta::SentFacts,
+    tls::certificates::Identity,
     v1::{
         self, ControlRequest, Empty, HostName, RolloutName, WatchRequest,
         admission_client::AdmissionClient, from_host::Message, operator_client::OperatorClient,
     },
+    wire::{documents, facts_delta::SentFacts},
 };
 use grayfin_types::{
     Generation, RolloutId, Token,

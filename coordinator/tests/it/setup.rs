@@ -11,10 +11,12 @@ use std::{
 };
 
 use grayfin_proto::{
-    certificate_files::{TlsFiles, read_identity},
-    certificates::{CertParams, Identity, issue_with_params},
-    client::Connector,
-    command_line::TOKEN,
+    cli::command_line::TOKEN,
+    net::client::Connector,
+    tls::{
+        certificate_files::{TlsFiles, read_identity},
+        certificates::{CertParams, Identity, issue_with_params},
+    },
     v1::{Empty, admission_client::AdmissionClient},
 };
 use serde_json::Value;

@@ -8,9 +8,9 @@ use std::{
 };
 
 use grayfin_proto::{
-    certificates::Identity,
-    documents,
+    tls::certificates::Identity,
     v1::{Empty, RolloutName, StartRequest},
+    wire::documents,
 };
 use grayfin_types::{
     Code,

@@ -8,7 +8,7 @@ use grayfin_coordinator::api::v1::{
     ListClustersRequest, cluster_service_client::ClusterServiceClient,
 };
 use grayfin_proto::{
-    certificates::Identity,
+    tls::certificates::Identity,
     v1::{
         Empty, Hello, RolloutName, admission_client::AdmissionClient,
         host_agent_link_client::HostAgentLinkClient, operator_client::OperatorClient,

@@ -11,7 +11,7 @@ use grayfin_coordinator::{
 use grayfin_coordinator_core::Cmd;
 use grayfin_language::Language;
 use grayfin_proto::{
-    certificates::{self, Identity},
+    tls::certificates::{self, Identity},
     v1::{Empty, Hello, PageRequest, web_client::WebClient},
 };
 use grayfin_types::{Code, Generation, events::EventBody, reason::Reason, rollout::RolloutState};
@@ -556,7 +556,7 @@ fn a_page_that_cannot_work_is_refused_before_the_start() {
     config.web.as_mut().unwrap().tls.as_mut().unwrap().key = lab.pki.files(&viewer()).key;
     let error = common::process(CoordinatorHandle::start(config)).unwrap_err();
     assert!(
-        grayfin_proto::client::error_chain(&error).contains("does not go with the key"),
+        grayfin_proto::net::client::error_chain(&error).contains("does not go with the key"),
         "{error}"
     );
 }

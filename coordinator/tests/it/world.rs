@@ -10,7 +10,11 @@ use std::{
 pub use fake_agent::alias;
 use fake_agent::{Dialect, HostState};
 pub use fakes::ledger_id;
-use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity, documents, v1};
+use grayfin_proto::{
+    tls::{certificate_files::TlsFiles, certificates::Identity},
+    v1,
+    wire::documents,
+};
 use grayfin_types::{
     ClusterId, Generation, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement},

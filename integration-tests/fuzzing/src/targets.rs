@@ -21,7 +21,7 @@ use grayfin_agent::{
 };
 use grayfin_coordinator::raft::open_seal;
 use grayfin_coordinator_core::{StampedCmd, State};
-use grayfin_proto::{documents, v1::Document};
+use grayfin_proto::{v1::Document, wire::documents};
 use grayfin_types::{
     cluster::ClusterFacts,
     events::Event,

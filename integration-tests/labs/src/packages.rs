@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use data_encoding::HEXLOWER;
-use grayfin_proto::sha256::Sha256;
+use grayfin_proto::util::sha256::Sha256;
 use rustix::fs::FlockOperation;
 use standin::package::{Builder, Release};
 

@@ -19,8 +19,8 @@ use grayfin_types::{Code, DdbVersion};
 use zip::{ZipArchive, read::ZipFile};
 
 use crate::{
-    documents,
     packages::{Plugin, can_be_description},
+    wire::documents,
 };
 
 /// The directory of a package that holds the software.

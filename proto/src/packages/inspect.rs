@@ -22,11 +22,11 @@ use grayfin_types::{
 use object::elf::{EM_AARCH64, EM_LOONGARCH, EM_X86_64};
 
 use crate::{
-    documents,
     packages::{
         Archive, ArchiveEntry, BINARY, DESCRIPTION_BYTES, EntryKind, INIT_SCRIPT, InvalidPackage,
         Plugin, can_be_description, elf, plugin::is_library,
     },
+    wire::documents,
 };
 
 /// How much of the executable is kept for its headers.

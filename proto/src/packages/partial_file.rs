@@ -9,7 +9,7 @@ use std::{
 use data_encoding::HEXLOWER;
 use rustix::fs::Advice;
 
-use crate::sha256::Sha256;
+use crate::util::sha256::Sha256;
 
 /// The maximum chunk size that the wire contract allows.
 pub const PIECE: usize = 1 << 20;

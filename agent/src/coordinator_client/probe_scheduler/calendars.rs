@@ -4,8 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_proto::{
-    documents,
     v1::{CalendarWanted, host_agent_link_client::HostAgentLinkClient},
+    wire::documents,
 };
 use grayfin_types::{ClusterId, windows::CalendarFacts};
 use tokio::time::timeout;

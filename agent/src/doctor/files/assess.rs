@@ -6,7 +6,7 @@ use std::{
 };
 
 use grayfin_language::translate;
-use grayfin_proto::command_line::{terminal_width, wrap};
+use grayfin_proto::cli::command_line::{terminal_width, wrap};
 use grayfin_types::{
     DdbVersion,
     assessment::{

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, fs::File, path::Path};
 
 use data_encoding::HEXLOWER;
-use grayfin_proto::sha256::Sha256;
+use grayfin_proto::util::sha256::Sha256;
 
 use crate::files::{Disk, Error, IoControl};
 

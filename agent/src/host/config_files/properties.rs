@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_proto::documents::DecodedText;
+use grayfin_proto::wire::documents::DecodedText;
 
 use super::{BadLine, quote_unless_secret, strip_comment};
 

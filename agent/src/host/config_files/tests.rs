@@ -225,7 +225,7 @@ fn a_bad_line_is_named_and_the_others_count() {
 #[test]
 fn a_value_whose_letters_are_guessed_is_not_used() {
     // A directory `控制` in GBK: its name on the disk has other bytes than the same word in UTF-8.
-    let text = grayfin_proto::documents::decode(
+    let text = grayfin_proto::wire::documents::decode(
         b"# \xbf\xd8\xd6\xc6\ndfsMetaDir=/\xbf\xd8\xd6\xc6\nworkerNum=4\n",
     );
     let (cfg, bad) = Properties::parse_lenient("controller.cfg", &text);

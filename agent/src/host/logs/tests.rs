@@ -281,7 +281,7 @@ fn a_clock_that_was_put_forward_since_the_start_hides_no_marker() {
 fn a_node_with_a_time_zone_of_its_own_has_started() {
     let (log, own) = (Log::new(), process::identify(std::process::id()).unwrap());
     let (own, alias) = (own.unwrap(), NodeAlias::new("c1").unwrap());
-    let now_ms = i64::try_from(grayfin_proto::clock::system_ms()).unwrap();
+    let now_ms = i64::try_from(grayfin_proto::util::clock::system_ms()).unwrap();
     for hours in [8, -8] {
         let at_ms = now_ms - hours * 60 * 60 * 1000;
         std::fs::write(&log.path, format!("{} {NEW}\n", stamp(at_ms))).unwrap();

@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     RolloutId,
     cluster::{

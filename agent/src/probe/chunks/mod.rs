@@ -26,7 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     ChunkState, NodeAlias,
     cluster::{

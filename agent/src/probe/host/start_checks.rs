@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     Code, NodeAlias,
     host::{NodeSpec, Problem},

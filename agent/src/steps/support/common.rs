@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use grayfin_proto::{client::error_chain, sha256::Sha256};
+use grayfin_proto::{net::client::error_chain, util::sha256::Sha256};
 use grayfin_types::{Code, NodeAlias, ids::NodeRole, vouch::VouchedFact};
 
 use crate::{
@@ -48,7 +48,7 @@ pub const FAIL_POINTS: [&str; 21] = [
 /// Kills the process if a test has enabled this fail point; see [`FAIL_POINTS`].
 pub(in crate::steps) fn fail_point(name: &'static str) {
     debug_assert!(FAIL_POINTS.contains(&name), "{name} is not listed");
-    grayfin_proto::failpoint::hit_fail_point(&[name]);
+    grayfin_proto::util::failpoint::hit_fail_point(&[name]);
 }
 
 /// Every process of the installation, known node or not.

@@ -4,7 +4,7 @@ mod script;
 
 use std::{collections::BTreeSet, os::unix::fs::MetadataExt, path::Path};
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{Code, plan::UpgradeMode, rule::test_breaks_rule, step::Step};
 use serde::{Deserialize, Serialize};
 

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{Code, step::Step, text::quoted};
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,6 @@ use std::{
 };
 
 use grayfin_proto::{
-    documents,
     v1::{
         self,
         admission_server::{Admission, AdmissionServer},
@@ -18,6 +17,7 @@ use grayfin_proto::{
         packages_server::PackagesServer,
         to_host,
     },
+    wire::documents,
 };
 use grayfin_types::{
     cluster::ClusterFacts,
@@ -96,7 +96,7 @@ pub(super) type Shared = Arc<(Mutex<CoordinatorState>, watch::Sender<u64>)>;
 
 pub(crate) struct Coordinator {
     shared: Shared,
-    files: grayfin_proto::certificate_files::TlsFiles,
+    files: grayfin_proto::tls::certificate_files::TlsFiles,
     address: std::net::SocketAddr,
     server: Option<tokio::task::JoinHandle<()>>,
 }
@@ -517,10 +517,10 @@ impl HostAgentLink for Service {
     ) -> Result<Response<v1::Certificate>, Status> {
         let certificates = request.peer_certs().unwrap();
         let ca = lock(&self.0).ca.clone();
-        let pem = grayfin_proto::certificates::renew(
+        let pem = grayfin_proto::tls::certificates::renew(
             &ca,
             &certificates[0],
-            grayfin_proto::certificates::YEAR,
+            grayfin_proto::tls::certificates::YEAR,
         );
         Ok(Response::new(v1::Certificate { pem: pem.unwrap() }))
     }
@@ -536,7 +536,7 @@ impl HostAgentLink for Service {
         &self,
         request: Request<Streaming<v1::FromHost>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        grayfin_proto::certificates::peer_identity(&request).unwrap();
+        grayfin_proto::tls::certificates::peer_identity(&request).unwrap();
         let mut from = request.into_inner();
         let first = from.message().await?.and_then(|message| message.message);
         let Some(from_host::Message::Hello(hello)) = first else {

@@ -19,8 +19,10 @@ use grayfin_agent::{
     serve::{self, Backends},
 };
 use grayfin_proto::{
-    certificate_files,
-    certificates::{self, Identity},
+    tls::{
+        certificate_files,
+        certificates::{self, Identity},
+    },
     v1,
 };
 use grayfin_types::{

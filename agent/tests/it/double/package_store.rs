@@ -3,8 +3,8 @@
 use std::pin::Pin;
 
 use grayfin_proto::{
-    documents,
     v1::{self, packages_server::Packages},
+    wire::documents,
 };
 use grayfin_types::packages::PackageTransfer;
 use tokio::sync::mpsc;
@@ -111,14 +111,14 @@ impl Packages for Service {
 
     async fn add(
         &self,
-        _: Request<v1::PackageRequest>,
+        _: Request<v1::PackageChangeRequest>,
     ) -> Result<Response<v1::ControlResponse>, Status> {
         nobody_asks()
     }
 
     async fn remove(
         &self,
-        _: Request<v1::PackageRequest>,
+        _: Request<v1::PackageChangeRequest>,
     ) -> Result<Response<v1::ControlResponse>, Status> {
         nobody_asks()
     }

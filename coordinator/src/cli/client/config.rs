@@ -12,8 +12,8 @@ use std::{
 };
 
 use grayfin_proto::{
-    certificate_files::{self, RevocationFile},
-    client,
+    net::client,
+    tls::certificate_files::{self, RevocationFile},
     v1::Empty,
 };
 use rustix::{fs::access, io::Errno};
@@ -95,7 +95,7 @@ impl ClientConfig {
     /// Reads the configuration stored in a directory.
     pub(crate) fn read(folder: &Path) -> Result<Option<Self>, Error> {
         let file = folder.join(FILE);
-        let text = match grayfin_proto::documents::read_text_file(&file) {
+        let text = match grayfin_proto::wire::documents::read_text_file(&file) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             // Another user's file, under `sudo -u`.
@@ -117,7 +117,8 @@ impl ClientConfig {
 
     /// Renames a directory if it is for coordinators of another CA, and then returns its new name.
     pub(crate) fn set_aside(folder: &Path, ca: &str) -> io::Result<Option<PathBuf>> {
-        let stored_ca = match grayfin_proto::documents::read_text_file(&folder.join("ca.pem")) {
+        let stored_ca = match grayfin_proto::wire::documents::read_text_file(&folder.join("ca.pem"))
+        {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other?,
         };
@@ -163,7 +164,7 @@ impl ClientConfig {
             [("ca.pem", ca), ("operator.pem", cert), ("operator.key", key), (FILE, text.as_str())]
         {
             let file = folder.join(name);
-            grayfin_proto::atomic_file::write(&file, text.as_bytes(), 0o600)?;
+            grayfin_proto::util::atomic_file::write(&file, text.as_bytes(), 0o600)?;
             account.take_ownership(&file)?;
         }
 
@@ -237,7 +238,7 @@ const REVOCATIONS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) fn load_revocations(ca: &Path) -> Option<RevocationFile> {
     let home = || own_home().map(|home| home.join(".local/state"));
     let state = env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
-    let group = sha256_hex(&grayfin_proto::documents::read_file(ca).ok()?);
+    let group = sha256_hex(&grayfin_proto::wire::documents::read_file(ca).ok()?);
     Some(RevocationFile::new(state.join("grayfin").join(format!("revoked-{group}"))))
 }
 

@@ -8,7 +8,10 @@ use std::{
 
 use clap::{Args, Subcommand};
 use grayfin_coordinator_core::state::GroupAction;
-use grayfin_proto::{certificate_files, certificates::Identity, clock::system_ms};
+use grayfin_proto::{
+    tls::{certificate_files, certificates::Identity},
+    util::clock::system_ms,
+};
 use grayfin_types::{Code, Incarnation, lost_state::RecoveryAct};
 use serde_json::json;
 
@@ -194,7 +197,7 @@ fn confirm(args: &RecoveryArgs, word: &str, warning: &str, output: Output) -> Re
         return Err(Error::no_terminal("add `--yes` to do it without a question"));
     }
     let typed = output.prompt(&format!("Type `{word}` to do this: "))?;
-    if grayfin_proto::input::fold(&typed) == word {
+    if grayfin_proto::cli::input::fold(&typed) == word {
         Ok(())
     } else {
         Err(Error::unconfirmed("nothing was changed"))
@@ -228,10 +231,10 @@ fn raise_incarnation(
         )));
     }
 
-    let (signed, signer) = grayfin_proto::recovery_act::sign(operator, &recovery_act)
+    let (signed, signer) = grayfin_proto::tls::recovery_act::sign(operator, &recovery_act)
         .map_err(|e| refusal_error(&e))?;
     // A signature that host agents would not accept must not end the old incarnation.
-    grayfin_proto::recovery_act::verify(&config.tls.ca, &store.revoked(), &signed).map_err(
+    grayfin_proto::tls::recovery_act::verify(&config.tls.ca, &store.revoked(), &signed).map_err(
         |why| {
             let text = format!(
                 "nothing was changed, because your certificate cannot sign this: {why}. Use \

@@ -6,7 +6,7 @@ use grayfin_types::{ClusterId, HostId};
 
 /// Parses a version, with or without the leading V of the vendor's package names.
 pub(crate) fn parse_version(text: &str) -> Result<String, String> {
-    Ok(grayfin_proto::input::normalize_version(text))
+    Ok(grayfin_proto::cli::input::normalize_version(text))
 }
 
 /// `CHECK=REASON`.
@@ -22,7 +22,7 @@ impl FromStr for Override {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once(['=', '＝']) {
             Some((gate, reason)) if !gate.is_empty() && !reason.trim().is_empty() => Ok(Self {
-                gate: grayfin_proto::input::fold(gate),
+                gate: grayfin_proto::cli::input::fold(gate),
                 reason: reason.trim().to_owned(),
             }),
             _ => Err(format!("`{text}` is not of the form CHECK=REASON")),

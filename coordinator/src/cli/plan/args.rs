@@ -177,7 +177,7 @@ struct RunArgs {
     /// How long the cluster must be healthy before the next host, e.g. `60s`; if not given, the
     /// coordinator's policy decides
     #[arg(long, value_name = "DURATION")]
-    soak: Option<grayfin_proto::input::Duration>,
+    soak: Option<grayfin_proto::cli::input::Duration>,
     /// What DolphinDB does with the chunks of a host that is down; if not given, it copies none
     #[arg(long, value_enum)]
     recovery: Option<Recovery>,

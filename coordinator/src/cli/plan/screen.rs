@@ -334,7 +334,7 @@ fn list_software(plan: &Plan, line: &mut impl FnMut(&str, &str)) {
 
 fn list_schedule(plan: &Plan, line: &mut impl FnMut(&str, &str)) {
     if let Some(time) = &plan.schedule.not_before {
-        let text = match time.at_ms.checked_sub(grayfin_proto::clock::wall_ms()) {
+        let text = match time.at_ms.checked_sub(grayfin_proto::util::clock::wall_ms()) {
             Some(left_ms) => format!("{}, in about {}", time.text, format_estimate(left_ms)),
             None => format!("{}, which has passed: it begins at once", time.text),
         };

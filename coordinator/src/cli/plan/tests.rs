@@ -181,7 +181,7 @@ fn a_plan_and_a_preflight_fit_in_chinese() {
 mod pasting {
     use clap::Parser;
     use grayfin_language::Language;
-    use grayfin_proto::command_line::{sanitize_line, wrap};
+    use grayfin_proto::cli::command_line::{sanitize_line, wrap};
     use grayfin_types::plan::{Override, PauseAfter};
     use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 

@@ -12,8 +12,8 @@ use grayfin_coordinator_core::{
     advice::operator_actions::start_agent_remedy, ways_out::workload_overrides,
 };
 use grayfin_proto::{
-    documents,
     v1::{ControlAction, ControlRequest},
+    wire::documents,
 };
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId,

@@ -14,13 +14,16 @@ use std::{
 use clap::Args;
 use grayfin_proto::{
     WIRE,
-    certificate_files::{Validity, format_day, read_identity},
-    certificates::{self, Identity},
-    client,
-    clock::system_ms,
-    command_line,
-    joining::{self, JoinToken},
-    service,
+    cli::command_line,
+    net::{
+        client,
+        joining::{self, JoinToken},
+    },
+    tls::{
+        certificate_files::{Validity, format_day, read_identity},
+        certificates::{self, Identity},
+    },
+    util::{clock::system_ms, service},
     v1::{
         CoordinatorJoins, CoordinatorsAction, CoordinatorsRequest, Greeting, JoinRequest,
         JoinResponse, join_request::Who,
@@ -118,7 +121,7 @@ fn confirm_new_group(agent: &Path) -> Result<(), Error> {
          not know them?"
     );
     let prompt = |question: &str| command_line::prompt_with_default(question, "no");
-    if grayfin_proto::input::ask_yes_no(&question, prompt)
+    if grayfin_proto::cli::input::ask_yes_no(&question, prompt)
         .map_err(|e| Error::from_chain(Exit::Refused, &e))?
     {
         return Ok(());
@@ -277,7 +280,7 @@ fn install_files(
 }
 
 fn read(file: &Path) -> Result<String, Error> {
-    grayfin_proto::documents::read_text_file(file).map_err(|e: io::Error| {
+    grayfin_proto::wire::documents::read_text_file(file).map_err(|e: io::Error| {
         Error::from_chain(Exit::Refused, &e).cause(format!("read `{}`", file.display()))
     })
 }

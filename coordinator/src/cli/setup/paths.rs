@@ -10,7 +10,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::State;
-use grayfin_proto::{certificates, client, command_line, service::Service};
+use grayfin_proto::{cli::command_line, net::client, tls::certificates, util::service::Service};
 use grayfin_types::{
     HostId,
     text::{pluralize, shell_quote},
@@ -164,7 +164,7 @@ impl SetupPaths {
         text: &str,
         owner: Option<&UnixAccount>,
     ) -> Result<(), Error> {
-        let result = grayfin_proto::atomic_file::write(path, text.as_bytes(), 0o600);
+        let result = grayfin_proto::util::atomic_file::write(path, text.as_bytes(), 0o600);
         let result = result.and_then(|()| owner.map_or(Ok(()), |owner| owner.take_ownership(path)));
         result.map_err(|e| write_error(path, &e))
     }
@@ -219,7 +219,7 @@ impl SetupPaths {
         }
 
         let owner = reader.map(|it| (rustix::process::geteuid().as_raw(), it.gid));
-        let result = grayfin_proto::atomic_file::write_with_owner(
+        let result = grayfin_proto::util::atomic_file::write_with_owner(
             &self.config,
             lines.as_bytes(),
             0o640,

@@ -3,7 +3,7 @@
 use std::fs;
 
 use clap::{Parser, error::ErrorKind};
-use grayfin_proto::joining::Fingerprint;
+use grayfin_proto::net::joining::Fingerprint;
 
 use super::*;
 use crate::cli::Cli;

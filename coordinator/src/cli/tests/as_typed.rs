@@ -1,7 +1,7 @@
 //! Names and reasons come out as typed, whichever words of the catalogue they are.
 
 use grayfin_language::{Language, catalogue::LONE_WORDS, translate};
-use grayfin_proto::documents::to_document;
+use grayfin_proto::wire::documents::to_document;
 use grayfin_types::{
     HostId,
     events::HostSkip,

@@ -12,8 +12,8 @@ use grayfin_coordinator_core::{
     advice::absent_agents::{expired_certificate_remedy, rejoin_remedy},
 };
 use grayfin_proto::{
-    certificates::Identity,
-    server::{self, RejectedClient, RejectionReason},
+    net::server::{self, RejectedClient, RejectionReason},
+    tls::certificates::Identity,
     v1,
 };
 use grayfin_types::{Code, HostId, host::Problem, rollout::HostInfo};

@@ -1,6 +1,6 @@
 //! What the headers and cells of a calendar's file say about a day, in English and Chinese.
 
-use grayfin_proto::input::normalize;
+use grayfin_proto::cli::input::normalize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::fleet) enum DayKind {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grayfin_coordinator_core::{Response, StampedCmd};
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use openraft::{
     Instant, RaftMetrics,
     errors::{ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, RaftError},

@@ -16,7 +16,7 @@ use std::{
 
 use grayfin_coordinator::raft::{FILE_NAME, Store, recover};
 use grayfin_coordinator_core::{Cmd, State};
-use grayfin_proto::certificates::Identity;
+use grayfin_proto::tls::certificates::Identity;
 use grayfin_types::Incarnation;
 use rusqlite::{Connection, OpenFlags};
 use serde_json::Value;

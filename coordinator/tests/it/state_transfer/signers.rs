@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use grayfin_proto::{certificate_files::TlsFiles, certificates::CertParams, clock::system_ms};
+use grayfin_proto::{
+    tls::{certificate_files::TlsFiles, certificates::CertParams},
+    util::clock::system_ms,
+};
 
 use super::*;
 
@@ -14,7 +17,7 @@ fn issue(site: &ProcessGroup, name: &str, life: Duration) -> TlsFiles {
 #[test]
 fn a_revoked_or_expired_signer_changes_nothing() {
     let mut site = ProcessGroup::new();
-    let revoked = issue(&site, "bob", grayfin_proto::certificates::YEAR);
+    let revoked = issue(&site, "bob", grayfin_proto::tls::certificates::YEAR);
     let expired = issue(&site, "eve", Duration::ZERO);
     site.start(1);
     site.surely(&["coordinator", "revoke", &revoked.serial().unwrap()]);

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use grayfin_proto::certificate_files::TlsFiles;
+use grayfin_proto::tls::certificate_files::TlsFiles;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use tokio::process::{Child, Command};
 use tonic::client::Grpc;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use grayfin_proto::{
-    clock::wall_ms,
+    util::clock::wall_ms,
     v1::{ControlAction, ControlRequest, operator_client::OperatorClient},
 };
 use grayfin_types::{

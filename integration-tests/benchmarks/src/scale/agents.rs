@@ -8,13 +8,15 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use fake_agent::{Agent, Dialect, HostState, Outbound, World};
 use grayfin_proto::{
-    certificate_files::TlsFiles,
-    certificates::{self, Identity},
-    documents,
+    tls::{
+        certificate_files::TlsFiles,
+        certificates::{self, Identity},
+    },
     v1::{
         FromHost, Observe, Ping, Welcome, from_host, host_agent_link_client::HostAgentLinkClient,
         packages_client::PackagesClient,
     },
+    wire::documents,
 };
 use grayfin_types::{ClusterId, Generation, HostId, cluster::ClusterFacts, host::HostFacts};
 use parking_lot::{Mutex, RwLock};

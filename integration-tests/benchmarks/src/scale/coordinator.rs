@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use grayfin_proto::{
-    certificate_files::TlsFiles,
-    certificates::{self, Identity},
+    tls::{
+        certificate_files::TlsFiles,
+        certificates::{self, Identity},
+    },
     v1::{Empty, operator_client::OperatorClient},
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

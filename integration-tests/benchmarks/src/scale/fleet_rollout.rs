@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use grayfin_proto::{
-    documents,
     v1::{CampaignName, CampaignStart, FleetSettings, fleet_client::FleetClient},
+    wire::documents,
 };
 use grayfin_types::Code;
 use grayfin_types::fleet::{

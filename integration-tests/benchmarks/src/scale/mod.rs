@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use grayfin_proto::documents;
+use grayfin_proto::wire::documents;
 use grayfin_types::{
     plan::{CanarySpec, PlanRequest, PlanResponse},
     text::millis,

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use grayfin_proto::{
-    codec::SmallBufferCodec,
     v1::{
         CalendarsWanted, ControlRequest, ControlResponse, Document, Empty, FromHost,
         PackagesWanted, ToHost, WatchRequest, Welcome, from_host, to_host,
     },
+    wire::codec::SmallBufferCodec,
 };
 use hyper::http;
 use parking_lot::Mutex;

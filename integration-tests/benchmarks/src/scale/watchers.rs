@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use grayfin_proto::{
-    documents,
     v1::{ControlAction, ControlRequest, StartRequest, WatchRequest},
+    wire::documents,
 };
 use grayfin_types::text::millis;
 use tokio::sync::{Semaphore, mpsc};

@@ -42,7 +42,7 @@ impl Dialect {
     /// Writes a document.
     pub fn wrap<T: serde::Serialize>(self, value: &T) -> Document {
         if self == Self::Same {
-            return grayfin_proto::documents::to_document(value);
+            return grayfin_proto::wire::documents::to_document(value);
         }
         let mut value = serde_json::to_value(value).unwrap();
         match self {

@@ -20,9 +20,10 @@ use std::{
 use fakes::{AgentCore, StepCall, ledger_id};
 use grayfin_agent_core::entries::{Order, Task};
 use grayfin_proto::{
-    MESSAGE_MAX, WIRE, certificate_files, documents,
-    facts_delta::SentFacts,
+    MESSAGE_MAX, WIRE,
+    tls::certificate_files,
     v1::{self, FromHost, OrderKind, ToHost, from_host, to_host},
+    wire::{documents, facts_delta::SentFacts},
 };
 use grayfin_types::{
     CanaryState, ClusterId, Code, DdbVersion, HostId, NodeAlias, OrderNumber, Token,

@@ -245,7 +245,7 @@ impl Trial {
     /// Reads the file of a trial.
     pub fn read(file: &Path) -> anyhow::Result<Self> {
         let bytes = fs::read(file).with_context(|| format!("read `{}`", file.display()))?;
-        let text = grayfin_proto::documents::decode(&bytes).text;
+        let text = grayfin_proto::wire::documents::decode(&bytes).text;
         let other = || format!("`{}` is not the file of a trial", file.display());
         let trial: Self = serde_json::from_str(&text).with_context(other)?;
         ensure!(trial.form > 0, other());
@@ -353,7 +353,7 @@ impl Trial {
         }
         text.extend(self.stand_in.iter().map(|notice| format!("\n{notice}\n")));
         // Somebody else has sent it.
-        grayfin_proto::command_line::sanitize(&text).into_owned()
+        grayfin_proto::cli::command_line::sanitize(&text).into_owned()
     }
 
     /// Returns what was seen, in the form of `beliefs.txt`.

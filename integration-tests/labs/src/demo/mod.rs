@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use grayfin_language::Language;
-use grayfin_proto::command_line::{LanguageOption, wrap};
+use grayfin_proto::cli::command_line::{LanguageOption, wrap};
 use grayfin_types::rollout::RolloutStatus;
 
 use crate::binaries::Binaries;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use grayfin_language::Language;
-use grayfin_proto::certificates::{self, Identity};
+use grayfin_proto::tls::certificates::{self, Identity};
 use grayfin_types::Generation;
 use toml::{Table, Value};
 
@@ -307,7 +307,7 @@ impl Lab {
             .args(arguments)
             .envs(self.grayfin_environment())
             .env("NO_COLOR", "1")
-            .env_remove(grayfin_proto::command_line::LANGUAGE)
+            .env_remove(grayfin_proto::cli::command_line::LANGUAGE)
             .env("XDG_STATE_HOME", self.paths.pki().join("state"))
             .stdin(std::process::Stdio::null())
             .kill_on_drop(true);

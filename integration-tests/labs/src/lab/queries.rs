@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use grayfin_proto::{
     MESSAGE_MAX,
-    certificate_files::TlsFiles,
-    documents,
+    tls::certificate_files::TlsFiles,
     v1::{Document, Empty, RolloutName, operator_client::OperatorClient},
+    wire::documents,
 };
 use serde::de::DeserializeOwned;
 use tonic::transport::Channel;

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     ClusterId, Code, HostId, Token,
     hooks::{HookSubject, TrafficRequest},

@@ -103,7 +103,8 @@ pub(in crate::steps) fn ensure_edits_named(
     }
 
     let rollout = &ctx.input().rollout;
-    let mut request = ctx.plan().repeat_request(rollout).as_of(grayfin_proto::clock::wall_ms());
+    let mut request =
+        ctx.plan().repeat_request(rollout).as_of(grayfin_proto::util::clock::wall_ms());
     let lacks_base = planned_edits(ctx).is_none_or(|it| it.base.is_none());
     if lacks_base || unnamed.iter().any(|(path, kind)| is_risky_conflict(path, *kind)) {
         // That start is refused, and says what either choice loses.

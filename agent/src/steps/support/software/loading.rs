@@ -116,7 +116,8 @@ fn refuse_server(
     if plan.accepts_finding(&input.host, Code::MayNotRestart, LIBRARIES) {
         return Ok(());
     }
-    let commands = plan.accept_finding_commands(&input.rollout, grayfin_proto::clock::wall_ms());
+    let commands =
+        plan.accept_finding_commands(&input.rollout, grayfin_proto::util::clock::wall_ms());
     let finding = format!("{refusal}: the new version would not start here");
     let message = format!(
         "{finding}. Install what is missing and retry, or ask the vendor for a package that runs \

@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use grayfin_proto::sha256::Sha256;
+use grayfin_proto::util::sha256::Sha256;
 use grayfin_types::{Code, RolloutId, Token};
 use serde::{Deserialize, Serialize};
 

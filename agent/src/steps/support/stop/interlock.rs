@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{
     Code,
     rule::{check_rule, test_breaks_rule},

@@ -144,7 +144,7 @@ fn overdue_error(ctx: &Context, jobs: &[MemoryObject], limit: Duration) -> StepE
 fn overlap_error(ctx: &Context, jobs: &[RunningJob], limit: Duration) -> StepError {
     let waited = format_duration(millis(limit));
     let rollout = &ctx.input().rollout;
-    let wall_ms = grayfin_proto::clock::wall_ms();
+    let wall_ms = grayfin_proto::util::clock::wall_ms();
     let commands = ctx.plan().accept_loss_commands(rollout, &[SHORT_JOBS.to_owned()], wall_ms);
     let jobs = describe(&Vec::from_iter(jobs.iter().map(|it| it.object.clone())));
     let text = format!(

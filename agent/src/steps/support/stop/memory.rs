@@ -356,7 +356,11 @@ fn ensure_objects_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<()
 /// Names the objects that the message shows. The new rollout's checks list any others.
 pub(in crate::steps) fn accept_commands(ctx: &Context, objects: &[MemoryObject]) -> String {
     let names: Vec<String> = objects.iter().take(SHOWN_MAX).map(MemoryObject::loss_name).collect();
-    ctx.plan().accept_loss_commands(&ctx.input().rollout, &names, grayfin_proto::clock::wall_ms())
+    ctx.plan().accept_loss_commands(
+        &ctx.input().rollout,
+        &names,
+        grayfin_proto::util::clock::wall_ms(),
+    )
 }
 
 /// Adds a batch job's user to its name.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use grayfin_agent_core::entries::UNITS_DOWN;
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::ids::NodeRole;
 
 use crate::{

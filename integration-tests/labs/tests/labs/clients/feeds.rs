@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, ensure};
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::{
     Code,
     plan::PlanResponse,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use grayfin_proto::certificates::{self, Identity};
+use grayfin_proto::tls::certificates::{self, Identity};
 use grayfin_types::{
     Code, Generation,
     host_sequence::SequenceState,

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use grayfin_proto::{
+use grayfin_proto::tls::{
     certificate_files,
     certificates::{self, Identity},
 };

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use grayfin_proto::certificates::{self, Identity};
+use grayfin_proto::tls::certificates::{self, Identity};
 use lab_harness::ddb::{PASSWORD, USER};
 use lab_harness::hostns::Finished;
 use lab_harness::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, print_line};

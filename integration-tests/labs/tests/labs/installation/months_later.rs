@@ -7,7 +7,7 @@
 use std::{fs, time::Duration};
 
 use anyhow::{Context, ensure};
-use grayfin_proto::{
+use grayfin_proto::tls::{
     certificate_files::read_identity,
     certificates::{self, CertParams},
 };

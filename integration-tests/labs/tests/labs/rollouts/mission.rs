@@ -58,7 +58,7 @@ async fn watch_logins(lab: &Lab) -> anyhow::Result<()> {
     for host in &lab.topology().hosts {
         let file = lab.paths().agent(&host.name).join("credentials.toml");
         let text = format!("[probe]\n{account}[operate]\n{account}");
-        grayfin_proto::atomic_file::replace(&file, text.as_bytes())?;
+        grayfin_proto::util::atomic_file::replace(&file, text.as_bytes())?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 
 use std::{fs::File, io::BufReader, net::IpAddr, time::Duration};
 
-use grayfin_proto::backoff::Backoff;
+use grayfin_proto::util::backoff::Backoff;
 use grayfin_types::{
     Code,
     host::{NodeSpec, ProcessIdentity},

@@ -188,7 +188,7 @@ async fn launch_node(
         }
 
         let unit = &spec.unit;
-        let why = grayfin_proto::client::error_chain(&error);
+        let why = grayfin_proto::net::client::error_chain(&error);
         let excerpt = log_excerpt(host, ctx, &spec.spec).await;
         let text = format!(
             "`{unit}` of `{alias}` does not start: {why}{excerpt}; see `journalctl -u {unit}`"

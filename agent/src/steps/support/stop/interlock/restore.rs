@@ -7,7 +7,7 @@
 
 use std::path::PathBuf;
 
-use grayfin_proto::client::error_chain;
+use grayfin_proto::net::client::error_chain;
 use grayfin_types::{Code, Token};
 
 use crate::{

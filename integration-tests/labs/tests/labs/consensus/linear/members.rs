@@ -12,8 +12,10 @@ use grayfin_coordinator::{
 };
 use grayfin_coordinator_core::Cmd;
 use grayfin_proto::{
-    certificate_files,
-    certificates::{self, Identity},
+    tls::{
+        certificate_files,
+        certificates::{self, Identity},
+    },
     v1::group_server::GroupServer,
 };
 use grayfin_types::Incarnation;

@@ -152,7 +152,7 @@ fn check_events(all: &BTreeMap<RolloutId, Vec<Event>>, ended: &[(Op, Ret)]) {
 type Key = (&'static str, u64, String);
 
 fn in_a_group(work: impl AsyncFnOnce(&Arc<Members>)) {
-    grayfin_proto::certificate_files::install_provider();
+    grayfin_proto::tls::certificate_files::install_provider();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let members = runtime.block_on(async {

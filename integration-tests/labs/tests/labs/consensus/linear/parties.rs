@@ -16,7 +16,7 @@ use grayfin_coordinator_core::{
         commands::{Control, ControlAction, PermitDecision, PromiseAnswered},
     },
 };
-use grayfin_proto::clock::wall_ms;
+use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::{
     ClusterId, HostId, Incarnation, RolloutId, Seq, Token,
     events::Event,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use grayfin_proto::sha256::Sha256;
+use grayfin_proto::util::sha256::Sha256;
 use lab_harness::verdict::MaybeFlaky;
 
 /// Seconds for one script.

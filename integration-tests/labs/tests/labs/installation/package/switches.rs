@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 
 use anyhow::ensure;
-use grayfin_proto::clock::system_ms;
+use grayfin_proto::util::clock::system_ms;
 use grayfin_types::rule::TestSwitch;
 use lab_harness::suite::{self, CANARY, FROM, TO};
 use lab_harness::{Options, Target};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use grayfin_types::{ClusterId, host::HostFacts};
 
 use crate::{
-    documents,
     v1::{HostFactsDelta, from_host::Message},
+    wire::documents,
 };
 
 /// The facts last sent in one session, as the base of the next delta.

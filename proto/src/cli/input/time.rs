@@ -11,7 +11,7 @@ use jiff::{
     civil::{Date, DateTime, Time},
 };
 
-use crate::input::{fold, normalize};
+use crate::cli::input::{fold, normalize};
 
 /// A length of time, such as `90s`, `1h30m`, `6h 00m` or `2 分钟`. A bare number is seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -23,7 +23,7 @@ pub use self::wrap::{
     SanitizingWriter, align_cells, format_for_stderr, format_for_stdout, sanitize, sanitize_json,
     sanitize_line, terminal_width, wrap, wrap_long_lines,
 };
-use crate::joining::{self, JoinToken};
+use crate::net::joining::{self, JoinToken};
 
 /// The environment variable that holds what `--lang` takes.
 pub const LANGUAGE: &str = "GRAYFIN_LANG";
@@ -99,7 +99,7 @@ pub fn is_interactive() -> bool {
 pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
     if let Some(file) = file {
         let file_error = |source| TokenInputError::File { file: file.to_owned(), source };
-        return Ok(crate::documents::read_text_file(file).map_err(file_error)?.parse()?);
+        return Ok(crate::wire::documents::read_text_file(file).map_err(file_error)?.parse()?);
     }
     if let Some(text) = env::var(TOKEN).ok().filter(|text| !text.trim().is_empty()) {
         return Ok(text.parse()?);
@@ -139,7 +139,7 @@ pub fn prompt_secret(question: &str) -> io::Result<String> {
         kill_current_process_group(Signal::INT)?;
         return Err(io::ErrorKind::Interrupted.into());
     }
-    let answer = crate::documents::decode(&line).text;
+    let answer = crate::wire::documents::decode(&line).text;
     Ok(answer.trim_end_matches(['\r', '\n']).to_owned())
 }
 
@@ -154,7 +154,7 @@ pub fn prompt_line(question: &str) -> io::Result<Option<String>> {
 fn read_answer(mut input: impl BufRead) -> io::Result<Option<String>> {
     let mut line = Vec::new();
     input.read_until(b'\n', &mut line)?;
-    Ok((!line.is_empty()).then(|| crate::documents::decode(&line).text.trim().to_owned()))
+    Ok((!line.is_empty()).then(|| crate::wire::documents::decode(&line).text.trim().to_owned()))
 }
 
 /// Prompts for a line; an empty answer means `default_answer`.

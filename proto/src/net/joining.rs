@@ -1,4 +1,5 @@
-//! Joining: the one call that a party without a certificate makes to a coordinator.
+//! Enrolment: a new host or coordinator trades a join token for its certificate. It is the only call
+//! that needs no certificate.
 //!
 //! A joining client is recognized by the ALPN protocol in its TLS hello, before anything else is
 //! read from it. The coordinator then requests no client certificate, presents its CA along with
@@ -28,9 +29,9 @@ use tonic::{
 };
 
 use crate::{
-    certificate_files::{self, Reloadable},
-    client::{ConnectError, ConnectErrorContext, base_endpoint, dial},
-    sha256::Sha256,
+    net::client::{ConnectError, ConnectErrorContext, base_endpoint, dial},
+    tls::certificate_files::{self, Reloadable},
+    util::sha256::Sha256,
     v1::{JoinRequest, JoinResponse, joining_client::JoiningClient},
 };
 
@@ -423,7 +424,7 @@ mod tests {
     #[test]
     fn a_token_file_is_read_in_any_encoding_and_refused_by_its_size() {
         let (token, file) = (token(None), tempfile::NamedTempFile::new().unwrap());
-        let read = || crate::command_line::read_token(Some(file.path()));
+        let read = || crate::cli::command_line::read_token(Some(file.path()));
         let text = format!("\u{feff}{}\r\n", token.encode());
         let utf16 = |to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect();
         for bytes in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
@@ -431,7 +432,7 @@ mod tests {
             assert_eq!(read().unwrap(), token);
         }
         file.as_file().set_len(1 << 30).unwrap();
-        let error = crate::client::error_chain(&read().unwrap_err());
+        let error = crate::net::client::error_chain(&read().unwrap_err());
         assert!(error.contains("more than 8.0 MiB"), "{error}");
     }
 

@@ -1,4 +1,5 @@
-//! Signing and verifying the operator's act that raises a group's incarnation (S2).
+//! Signs and verifies an operator's record of a forced recovery or a restore. Host agents accept
+//! the recovered coordinators only with it (S2).
 //!
 //! The signature is made with the key of an operator's certificate, so that a host agent needs only
 //! the CA's certificate to distinguish an operator's act from a copied state directory.
@@ -13,7 +14,7 @@ use rustls::{
     server::WebPkiClientVerifier,
 };
 
-use crate::{
+use crate::tls::{
     certificate_files::{self, TlsFiles},
     certificates::{self, Identity},
 };
@@ -124,7 +125,7 @@ fn verify_at(
 }
 
 fn read_roots(ca: &Path) -> Result<rustls::RootCertStore, Error> {
-    let pem = crate::documents::read_file(ca).map_err(invalid)?;
+    let pem = crate::wire::documents::read_file(ca).map_err(invalid)?;
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&pem) {
         roots.add(certificate.map_err(invalid)?).map_err(invalid)?;
@@ -157,7 +158,7 @@ mod tests {
     use grayfin_types::Incarnation;
 
     use super::*;
-    use crate::{certificate_files, certificates};
+    use crate::tls::{certificate_files, certificates};
 
     fn files(dir: &Path, identity: &Identity, name: &str) -> TlsFiles {
         let out = dir.join(name);

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crate::atomic_file::replace;
+use crate::util::atomic_file::replace;
 use arc_swap::ArcSwap;
 use rustls::{
     CertificateError,
@@ -19,7 +19,7 @@ use rustls::{
 };
 
 pub use self::revocation::RevocationFile;
-use crate::certificates;
+use crate::tls::certificates;
 
 /// Whether the certificate is expired or not yet valid.
 pub(crate) const fn is_outside_validity(why: &CertificateError) -> bool {
@@ -105,7 +105,7 @@ pub fn install_provider() {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Error> {
-    crate::documents::read_file(file)
+    crate::wire::documents::read_file(file)
         .map_err(|source| Error::Read { file: file.to_owned(), source })
 }
 
@@ -487,8 +487,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        certificates::{self, Identity},
-        clock::system_ms,
+        tls::certificates::{self, Identity},
+        util::clock::system_ms,
     };
 
     fn files(dir: &Path, name: &str) -> TlsFiles {

@@ -3,6 +3,10 @@
 //! A program of another release would skip checks that it does not know, so it is refused. Only the
 //! public API, the greeting and the renewal of certificates serve every release.
 
+pub mod codec;
+pub mod documents;
+pub mod facts_delta;
+
 /// The version of this build.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -70,7 +70,7 @@ impl RevocationFile {
         let merged: BTreeSet<String> = current.iter().chain(reported).cloned().collect();
         let text: String = merged.iter().map(|name| format!("{name}\n")).collect();
         *self.names.lock() = Some(Arc::new(merged));
-        crate::atomic_file::write(&self.file, text.as_bytes(), 0o644)?;
+        crate::util::atomic_file::write(&self.file, text.as_bytes(), 0o644)?;
         *unsaved = false;
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::{
 
 use grayfin_types::text::format_bytes;
 
-use crate::documents::decode;
+use crate::wire::documents::decode;
 
 /// A larger file is the wrong one: `cluster.nodes` of 10,000 nodes has half a MiB.
 pub const FILE_MAX: u64 = 8 << 20;

@@ -29,12 +29,15 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 pub use self::address::{AddressError, PORT, host_of, parse_address};
 use crate::{
-    certificate_files::{
-        self, Error, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, TlsFiles, is_outside_validity,
-        is_untrusted_issuer,
+    net::dial,
+    tls::{
+        certificate_files::{
+            self, Error, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, TlsFiles, is_outside_validity,
+            is_untrusted_issuer,
+        },
+        certificates::{self, Identity},
     },
-    certificates::{self, Identity},
-    dial, wire,
+    wire,
 };
 
 /// The timeout for connect and handshake, after name resolution.

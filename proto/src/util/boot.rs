@@ -1,4 +1,4 @@
-//! Distinguishes one boot of this machine from the next.
+//! Reads the kernel's boot ID, which changes at each reboot.
 
 use std::fs;
 

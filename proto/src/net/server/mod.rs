@@ -40,11 +40,14 @@ use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
 pub use self::limits::{CallSlot, ConcurrencyLimits};
 use crate::{
-    certificate_files::{
-        Error, Reloadable, TlsFiles, Validity, format_day, is_outside_validity, is_untrusted_issuer,
+    net::{client, joining},
+    tls::{
+        certificate_files::{
+            Error, Reloadable, TlsFiles, Validity, format_day, is_outside_validity,
+            is_untrusted_issuer,
+        },
+        certificates::{self, Identity},
     },
-    certificates::{self, Identity},
-    client, joining,
 };
 
 impl TlsFiles {
@@ -62,7 +65,7 @@ impl TlsFiles {
 
     /// Like `server`, with the given connection limits.
     fn server_with_limits(&self, connections: Connections) -> Result<TlsServer, Error> {
-        let provider = Arc::new(crate::certificate_files::crypto_provider());
+        let provider = Arc::new(crate::tls::certificate_files::crypto_provider());
         let connections = Arc::new(connections);
         let verifier = connections.client_verifier(self.root_store()?, &provider)?;
         self.server_with_verifier(connections, verifier)
@@ -73,7 +76,7 @@ impl TlsFiles {
         connections: Arc<Connections>,
         verifier: Arc<dyn ClientCertVerifier>,
     ) -> Result<TlsServer, Error> {
-        let provider = Arc::new(crate::certificate_files::crypto_provider());
+        let provider = Arc::new(crate::tls::certificate_files::crypto_provider());
         let resolver = Arc::new(Reloadable {
             files: self.clone(),
             current: ArcSwap::from_pointee(self.certified_key()?),
@@ -163,7 +166,7 @@ impl TlsServer {
     }
 
     /// Also accepts clients that have no certificate yet, on a separate stream: they reach only the
-    /// server of that stream. See [`crate::joining`].
+    /// server of that stream. See [`crate::net::joining`].
     pub fn accept_with_joining(&self, listener: TcpListener) -> Incoming {
         self.connections.incoming(self.acceptors.clone(), listener)
     }

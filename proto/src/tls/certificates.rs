@@ -16,7 +16,7 @@ use rcgen::{
     SubjectPublicKeyInfo, string::Ia5String,
 };
 
-use crate::sha256::Sha256;
+use crate::util::sha256::Sha256;
 
 /// Why a certificate could not be issued.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +90,7 @@ impl CertParams<'_> {
 }
 
 fn set_validity(params: &mut CertificateParams, validity: Duration) {
-    let since_1970 = Duration::from_millis(crate::clock::system_ms());
+    let since_1970 = Duration::from_millis(crate::util::clock::system_ms());
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + since_1970.saturating_sub(CLOCKS_DIFFER);
     params.not_after = epoch + since_1970 + validity;
@@ -210,7 +210,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 fn read_text(file: &Path) -> Result<String, Error> {
-    crate::documents::read_text_file(file).map_err(|source| Error::File {
+    crate::wire::documents::read_text_file(file).map_err(|source| Error::File {
         what: "read",
         file: file.to_owned(),
         source,

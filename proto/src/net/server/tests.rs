@@ -12,7 +12,7 @@ use tokio_rustls::{TlsConnector, client};
 use tokio_stream::StreamExt;
 
 use super::*;
-use crate::certificates;
+use crate::tls::certificates;
 
 fn files(dir: &Path, identity: &Identity, name: &str) -> TlsFiles {
     certificates::issue(dir, identity, &dir.join(name)).unwrap();
@@ -109,7 +109,7 @@ async fn certificates_of_the_first_builds_keep_working_beside_new_ones() {
     assert!(connect(&new, at).await.is_some(), "the old CA issues new ones");
     let validity = old.validity().unwrap();
     assert!(
-        !validity.is_renewal_due(crate::clock::system_ms()),
+        !validity.is_renewal_due(crate::util::clock::system_ms()),
         "nobody has to renew it: {validity:?}"
     );
 }
