@@ -294,7 +294,6 @@ impl JoiningService {
         let is_retry = record.used.as_ref().is_some_and(|used| used.key == key);
         if !is_retry {
             self.ensure_name_free(&name)?;
-            // The dry run of an older host agent has no addresses.
             self.ensure_no_former_name(
                 &name,
                 &clusters.iter().cloned().collect(),

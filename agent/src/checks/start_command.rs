@@ -613,7 +613,7 @@ pub(super) fn has_replacement(file: &Path) -> bool {
 
 // Checks whether a node would start with other settings than it runs with.
 //
-// That is often intended, and the upgrade then brings them into effect. But before its host's turn
+// That is often intended, and the upgrade then brings them into effect. But before its upgrade
 // a node may have to restart with them too, in the old version.
 
 /// The maximum number of keys listed; the rest are counted.

@@ -347,7 +347,7 @@ struct Dialler {
     spread: Duration,
     /// A coordinator has just named the address to dial.
     redirected: bool,
-    /// This host agent gave a promise recently, so a host of its cluster has its turn.
+    /// This host agent gave a promise recently, so a host of its cluster is being locked.
     has_promised: bool,
     /// The connection errors already logged. Each distinct one is logged once, so that a refusal
     /// after an unreachable coordinator still appears.

@@ -75,7 +75,6 @@ fn decide_promise(
     };
     let token = Token(request.token);
     let authority = parse_authority(request.authority.as_ref());
-    // An older coordinator does not name the host that is to be locked.
     let locked_host = HostId::new(request.held.as_str()).ok();
 
     refuse_if_recoverable(ledger.decide_and_append(|state| {

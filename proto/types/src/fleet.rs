@@ -294,7 +294,7 @@ impl From<Selector> for String {
 pub enum FleetRolloutState {
     /// Every cluster is being checked, and packages are being distributed; nothing is disrupted.
     Checking,
-    /// Clusters are upgraded, or wait for their turn.
+    /// Clusters are upgraded, or are queued.
     Running,
     /// An operator paused it: no host begins.
     Paused,

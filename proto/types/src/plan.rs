@@ -331,7 +331,7 @@ pub struct Plan {
     /// The cluster's failed hosts at planning time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_hosts: Vec<HostId>,
-    /// Their recorded nodes, which may be down until their host's turn.
+    /// Their recorded nodes, which may be down until their host is locked.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_nodes: BTreeSet<NodeAlias>,
     /// The cluster's failed versions at planning time. Their backups displace none of a good

@@ -325,8 +325,7 @@ pub struct RolloutStatus {
     /// The change ticket of `--change`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
-    /// For how long the client of an unfinished turn has not renewed it. Older coordinators do not
-    /// say.
+    /// For how long the client of an unfinished turn has not renewed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
     /// The human-readable status; `None` from coordinators that do not produce one.

@@ -1,4 +1,4 @@
-//! Follows the host that is in turn from the grant to the release of its lock, and handles an
+//! Follows the current host from the grant to the release of its lock, and handles an
 //! abort.
 
 use std::collections::BTreeMap;

@@ -107,7 +107,7 @@ impl<'a> FleetRolloutView<'a> {
 
     /// Whether a cluster went offline between two of its hosts. Its rollout resumes automatically
     /// when the host agents reconnect, and is not waited for until then. The state of a host
-    /// that is in turn is unknown, so such a cluster counts as in progress.
+    /// that is locked is unknown, so such a cluster counts as in progress.
     pub(super) fn is_cut_off(&self, cluster: &ClusterId, member: &FleetRolloutMember) -> bool {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         let Some(rollout) = rollout.filter(|_| member.state == ClusterState::Running) else {

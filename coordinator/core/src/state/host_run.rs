@@ -10,7 +10,7 @@
 //!                                                      order_refused   ▼   │ retried             ▼
 //!                                                                     failed ──close_ordered──► closing
 //!
-//!  closing ──released──► done, skipped, or staged: its turn comes again
+//!  closing ──released──► done, skipped, or staged: it is queued again
 //!  working ──left_down──► failed, and its lock is closed
 //!  closing ──close_refused──► working, recovering or failed
 //!  waiting, staged ──left_out──► skipped              any with a lock ──lock_broken──► failed

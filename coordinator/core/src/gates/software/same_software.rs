@@ -108,7 +108,7 @@ fn may_have_run_unknown(facts: &HostFacts) -> bool {
     facts.installed.known().is_none() && facts.nodes.iter().any(|it| it.version.known().is_none())
 }
 
-/// Somebody has upgraded the host by hand while it waited for its turn.
+/// Somebody has upgraded the host by hand while it was queued.
 fn newer_than_planned(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Option<Reason> {
     let plan = &input.rollout?.plan;
     let from = facts.newest_version()?;
