@@ -157,7 +157,10 @@ pub(crate) fn print_error(error: &Error, json: bool) {
     let text = if json {
         format!("{}\n", error.to_json())
     } else {
-        command_line::format_for_stderr(&error.render())
+        // A command is neither translated nor wrapped.
+        let command =
+            error.command.iter().map(|it| format!("  {}\n", command_line::sanitize_line(it)));
+        command_line::format_for_stderr(&error.render()) + &String::from_iter(command)
     };
     drop(write!(io::stderr().lock(), "{text}"));
 }
@@ -223,6 +226,8 @@ pub(crate) struct Error {
     pub(crate) causes: Vec<String>,
     /// What to do, with the exact command where there is one.
     pub(crate) hints: Vec<String>,
+    /// The refused command with the consents that it lacked. It is printed last.
+    pub(crate) command: Option<String>,
 }
 
 impl Error {
@@ -235,6 +240,7 @@ impl Error {
             message: message.into(),
             causes: Vec::new(),
             hints: Vec::new(),
+            command: None,
         }
     }
 
@@ -246,6 +252,7 @@ impl Error {
             message: message.into(),
             causes: Vec::new(),
             hints: Vec::new(),
+            command: None,
         }
     }
 
@@ -267,7 +274,14 @@ impl Error {
             causes.push(cause.to_string());
             source = cause.source();
         }
-        Self { exit, code: None, message: error.to_string(), causes, hints: Vec::new() }
+        Self {
+            exit,
+            code: None,
+            message: error.to_string(),
+            causes,
+            hints: Vec::new(),
+            command: None,
+        }
     }
 
     /// Creates an error from the reasons of checks: their evidence becomes the causes, their
@@ -316,6 +330,9 @@ impl Error {
         if let Some(code) = self.code {
             line(format_args!("hint: `grayfin help {code}` explains: {}\n", code.title()));
         }
+        if self.command.is_some() {
+            text.push_str("Only your consent is missing. If you agree to all of the above:\n");
+        }
         text
     }
 
@@ -325,7 +342,7 @@ impl Error {
                 "code": self.code,
                 "message": self.message,
                 "causes": self.causes,
-                "hints": self.hints,
+                "hints": Vec::from_iter(self.hints.iter().chain(&self.command)),
                 "exit": self.exit.code(),
             }
         })

@@ -2,6 +2,7 @@
 
 mod args;
 mod assess;
+mod consents;
 mod screen;
 
 use std::time::Duration;
@@ -17,14 +18,14 @@ use grayfin_types::{
     plan::{Plan, PlanRequest, PlanResponse},
     reason::{CheckDecision, CheckReport},
     rollback::RISK,
-    status_view::PreflightOutcome,
+    status_view::{Preflight, PreflightOutcome},
     text::{format_duration, pluralize},
 };
 use serde_json::json;
 
 #[cfg(test)]
 pub(crate) use self::screen::draw_plan;
-use self::screen::{append_assessment, append_start_command, draw_plan_response};
+use self::screen::{append_assessment, append_start_command, draw_for_consent, draw_plan_response};
 pub(crate) use self::{
     args::{PlanArgs, RestartArgs, RollbackArgs, RolloutOptionArgs},
     assess::{AssessArgs, run},
@@ -132,7 +133,7 @@ pub(crate) async fn start(
         }
     };
     let Some(id) = rollout else {
-        return Err(not_started_error(&request, &answer.findings));
+        return Err(refusal(&request, &answer));
     };
 
     let hash = answer.plan.as_ref().map_or("", |plan| plan.hash.as_str());
@@ -162,7 +163,7 @@ enum PlanConfirmation {
     NothingToDo,
 }
 
-/// Fetches and shows the plan, and asks whether to start it. Sets `request.accept_proof`.
+/// Fetches and shows the plan, and asks whether to start it. Adds the consents that are given.
 async fn confirm_plan(
     client: &Client,
     request: &mut PlanRequest,
@@ -177,15 +178,27 @@ async fn confirm_plan(
         output.print_note(&preflight.text);
         return Ok(PlanConfirmation::NothingToDo);
     }
-    let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready) else {
-        return Err(not_started_error(request, &answer.findings));
+
+    // A rollback has questions of its own.
+    let asks_consents = !preflight.missing_consents.is_empty() && request.rollback.is_none();
+    let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready || asks_consents) else {
+        return Err(refusal(request, &answer));
     };
+    // A proof needs consent the first time that somebody relies on it.
+    let proof = plan.compatibility.evidence.as_ref().filter(|it| it.first && !has_consent);
+    if asks_consents {
+        let mut text = draw_for_consent(plan, &answer, output.width());
+        if let Some(proof) = proof {
+            let risk = format!("these versions are proven only on {}", proof.source);
+            text.paragraph(Tone::Wait, "risk: ", &risk, output.width());
+        }
+        // Nobody accepts what `--quiet` has hidden.
+        Output { quiet: false, ..output }.print_note(text.render(false).trim_end());
+        return confirm_consents(client, request, plan, &preflight, output).await;
+    }
 
     output.print_note(&draw_plan_response(&answer, false, output.width()).render(false));
-    // A proof needs consent the first time that somebody relies on it.
-    if let Some(proof) = &plan.compatibility.evidence
-        && proof.first
-        && !has_consent
+    if let Some(proof) = proof
         && !output.confirm_start(&proof_prompt(&proof.source))?
     {
         return Ok(PlanConfirmation::Declined);
@@ -194,6 +207,46 @@ async fn confirm_plan(
         return Ok(PlanConfirmation::Declined);
     }
     Ok(PlanConfirmation::Confirmed { hash: plan.hash.clone() })
+}
+
+async fn confirm_consents(
+    client: &Client,
+    request: &mut PlanRequest,
+    shown: &Plan,
+    preflight: &Preflight,
+    output: Output,
+) -> Result<PlanConfirmation, Error> {
+    let missing = &preflight.missing_consents;
+    let Some(completed) = consents::ask(request, missing, &start_prompt(shown), output)? else {
+        output.print_note("Nothing was started.");
+        return Ok(PlanConfirmation::Declined);
+    };
+    *request = completed;
+
+    let answer = fetch_plan(client, request, Output { quiet: true, ..output }).await?;
+    match answer.plan.as_ref().filter(|_| answer.ready) {
+        Some(plan) if consents::is_as_shown(shown, plan) => {
+            Ok(PlanConfirmation::Confirmed { hash: plan.hash.clone() })
+        }
+        Some(_) => Err(Error::unconfirmed("nothing was started: the plan has changed meanwhile")
+            .hint("type the command again")),
+        None => Err(refusal(request, &answer)),
+    }
+}
+
+/// The error of a refused start. It ends with the command that has the missing consents, if there
+/// is one.
+fn refusal(request: &PlanRequest, response: &PlanResponse) -> Error {
+    let mut error = not_started_error(request, &response.findings);
+    if let Some(preflight) =
+        response.preflight.as_ref().filter(|it| !it.missing_consents.is_empty())
+    {
+        error.hints.extend(
+            [&preflight.start_warning, &preflight.start_loss].into_iter().flatten().cloned(),
+        );
+        error.command.clone_from(&preflight.start_command);
+    }
+    error
 }
 
 /// Prints the important notes and warnings of the checks, because `--yes` does not show the plan.

@@ -213,7 +213,12 @@ fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
     waivers.extend(compatibility_waiver(rollout));
     waivers.extend(safeguard_waivers(rollout, timeline));
     waivers.extend(host_waivers(rollout));
-    waivers.extend(edit_and_loss_waivers(rollout));
+    let reason = rollout.plan.consent_reason.clone().unwrap_or_default();
+    let with_reason = |waiver: Waiver| match waiver.reason.is_empty() {
+        true => Waiver { reason: reason.clone(), ..waiver },
+        false => waiver,
+    };
+    waivers.extend(edit_and_loss_waivers(rollout).into_iter().map(with_reason));
     waivers
 }
 
@@ -236,7 +241,8 @@ fn compatibility_waiver(rollout: &Rollout) -> Option<Waiver> {
         return Some(Waiver::new(WaiverKind::Compatibility, "", by, reason));
     }
     let is_new_proof = evidence.kind == EvidenceKind::Site && evidence.first;
-    is_new_proof.then(|| Waiver::new(WaiverKind::Proof, &evidence.source, &rollout.by, ""))
+    let reason = rollout.plan.consent_reason.as_deref().unwrap_or_default();
+    is_new_proof.then(|| Waiver::new(WaiverKind::Proof, &evidence.source, &rollout.by, reason))
 }
 
 /// The consents to kill nodes, to roll back, and to override checks.

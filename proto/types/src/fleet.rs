@@ -582,6 +582,7 @@ impl RolloutOptions {
             isolate: Vec::new(),
             rollback: None,
             site_check: false,
+            consent_reason: None,
             repair: Vec::new(),
             schedule: crate::plan::Schedule::default(),
             for_fleet: true,

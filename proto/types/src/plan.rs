@@ -319,6 +319,9 @@ pub struct Plan {
     /// The site's own check must pass, whichever coordinator leads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub site_check: bool,
+    /// What the operator answered when asked for the consents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consent_reason: Option<String>,
     /// `None` in the plans of older coordinators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested: Option<RequestedOptions>,
@@ -426,6 +429,7 @@ impl Plan {
             known_risks: Vec::new(),
             agent_job_wait_ms: None,
             site_check: false,
+            consent_reason: None,
             schedule: Schedule::default(),
         }
     }
@@ -647,6 +651,9 @@ pub struct PlanRequest {
     /// The cluster has a site check; set by the coordinator from its configuration.
     #[serde(skip)]
     pub site_check: bool,
+    /// What the operator answered when asked for the consents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consent_reason: Option<String>,
     #[serde(default, skip_serializing_if = "Schedule::is_empty")]
     pub schedule: Schedule,
 }
@@ -687,6 +694,7 @@ impl PlanRequest {
             rollback: None,
             repair: Vec::new(),
             site_check: false,
+            consent_reason: None,
             schedule: Schedule::default(),
         }
     }

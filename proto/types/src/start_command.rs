@@ -169,6 +169,7 @@ impl PlanRequest {
             rollback,
             repair,
             site_check: _,
+            consent_reason: _,
             schedule: Schedule { first, not_before, change },
         } = self;
         let is_upgrade = restart.is_none() && rollback.is_none();

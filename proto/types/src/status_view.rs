@@ -338,11 +338,29 @@ pub struct HostTime {
     pub ms: u64,
 }
 
+/// The options that a printed start command may add.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConsentOption {
+    #[serde(rename = "--accept-proof")]
+    Proof,
+    #[serde(rename = "--accept-compat-risk")]
+    CompatRisk,
+    #[serde(rename = "--accept-rollback-risk")]
+    RollbackRisk,
+    #[serde(rename = "--vendor-confirmed")]
+    Vendor,
+    #[serde(rename = "--edited-files")]
+    EditedFiles,
+    #[serde(rename = "--expect-back")]
+    ExpectBack,
+    #[serde(rename = "--accept-loss")]
+    RowLoss,
+}
+
 /// A consent that a start lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingConsent {
-    /// The option that gives it, such as `--accept-loss`.
-    pub option: String,
+    pub option: ConsentOption,
     /// `None` for a flag, and if the operator has to word it.
     pub value: Option<String>,
     /// The option takes the operator's own reason or reference.
@@ -377,7 +395,7 @@ pub struct Preflight {
     /// When the first host may stop, in words, if that is not at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_stop: Option<String>,
-    /// If only consents are missing: the command that starts the rollout with them.
+    /// If at most consents are missing: the command that starts the rollout, with them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_command: Option<String>,
     /// The consents that that command adds.

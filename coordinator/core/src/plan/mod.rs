@@ -564,6 +564,7 @@ fn assemble_plan(
             .collect(),
         soak_first: gates::failures::hosts_to_soak(input, finished_hosts),
         requested: request.kind().controls_nodes().then(|| request.requested_options()),
+        consent_reason: request.consent_reason.clone(),
         site_check: request.site_check && request.kind().controls_nodes(),
         turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
     };

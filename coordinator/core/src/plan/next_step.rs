@@ -8,7 +8,7 @@ use grayfin_types::{
     plan::{Plan, PlanRequest, PlanResponse},
     rollback::RollbackConsent,
     start_command::YOUR_REASON,
-    status_view::{MissingConsent, Preflight, PreflightOutcome},
+    status_view::{ConsentOption, MissingConsent, Preflight, PreflightOutcome},
     text::quoted,
 };
 
@@ -68,9 +68,9 @@ pub(super) fn start_command(
             RollbackConsent::template(true).vendor_reference;
         candidate.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
     }
-    let has_added_consent = candidate != *request;
+    let can_start = if candidate == *request { response.ready } else { is_ready(&candidate) };
     let objects = Vec::from_iter(hosts.iter().flat_map(|it| it.known_memory()));
-    (has_added_consent && is_ready(&candidate)).then(|| StartCommand {
+    can_start.then(|| StartCommand {
         command: completed.start_command() + " --watch",
         consents: added_consents(request, &candidate),
         warning: (!completed.expect_back.is_empty()).then(|| loss_warning(&hosts)),
@@ -79,37 +79,37 @@ pub(super) fn start_command(
 }
 
 fn added_consents(request: &PlanRequest, completed: &PlanRequest) -> Vec<MissingConsent> {
-    let consent = |option: &str, value: Option<&str>, needs_reason| MissingConsent {
-        option: option.to_owned(),
+    let consent = |option, value: Option<&str>, needs_reason| MissingConsent {
+        option,
         value: value.map(str::to_owned),
         needs_reason,
     };
     let mut consents = Vec::new();
     if completed.accept_proof != request.accept_proof {
-        consents.push(consent("--accept-proof", None, false));
+        consents.push(consent(ConsentOption::Proof, None, false));
     }
     if completed.accept_compat_risk != request.accept_compat_risk {
-        consents.push(consent("--accept-compat-risk", None, true));
+        consents.push(consent(ConsentOption::CompatRisk, None, true));
     }
     if let Some((given, needed)) = request.rollback.as_ref().zip(completed.rollback.as_ref()) {
         if needed.reason != given.reason {
-            consents.push(consent("--accept-rollback-risk", None, true));
+            consents.push(consent(ConsentOption::RollbackRisk, None, true));
         }
         if needed.vendor_reference != given.vendor_reference {
-            consents.push(consent("--vendor-confirmed", None, true));
+            consents.push(consent(ConsentOption::Vendor, None, true));
         }
     }
 
     if completed.edited_files != request.edited_files {
         consents.push(consent(
-            "--edited-files",
+            ConsentOption::EditedFiles,
             completed.edited_files.map(EditChoice::name),
             false,
         ));
     }
     for (option, given, needed) in [
-        ("--expect-back", &request.expect_back, &completed.expect_back),
-        ("--accept-loss", &request.accept_losses, &completed.accept_losses),
+        (ConsentOption::ExpectBack, &request.expect_back, &completed.expect_back),
+        (ConsentOption::RowLoss, &request.accept_losses, &completed.accept_losses),
     ] {
         let added = needed.iter().filter(|it| !given.contains(it));
         consents.extend(added.map(|it| consent(option, Some(it), false)));

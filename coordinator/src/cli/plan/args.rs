@@ -352,6 +352,7 @@ pub(super) fn build_request(args: &PlanArgs, cluster: ClusterId) -> PlanRequest 
         turn: None,
         for_fleet: false,
         site_check: false,
+        consent_reason: None,
         isolate: Vec::new(),
         restart: args.restart.then(|| args.hosts.clone()),
         repair: if args.restart { Vec::new() } else { args.hosts.clone() },

@@ -53,6 +53,11 @@ pub(super) fn append_start_command(text: &mut Text, response: &PlanResponse, wid
         && let Some(command) = &preflight.start_command
     {
         text.blank_line();
+        if preflight.missing_consents.is_empty() {
+            text.paragraph(Tone::Title, "", "To start it:", width);
+            return text.command(command);
+        }
+
         if let Some(warning) = &preflight.start_warning {
             text.paragraph(Tone::Wait, "", warning, width);
         }
@@ -73,7 +78,9 @@ pub(super) fn append_start_command(text: &mut Text, response: &PlanResponse, wid
 pub(super) fn draw_plan_response(response: &PlanResponse, verbose: bool, width: usize) -> Text {
     let complete = |mut text: Text| {
         append_assessment(&mut text, response, width);
-        append_start_command(&mut text, response, width);
+        if response.preflight.as_ref().is_some_and(|it| !it.missing_consents.is_empty()) {
+            append_start_command(&mut text, response, width);
+        }
         text
     };
     let text = complete(draw_plan(response, verbose, width));
@@ -81,6 +88,34 @@ pub(super) fn draw_plan_response(response: &PlanResponse, verbose: bool, width: 
         return text;
     }
     complete(draw_with_detail(response, PlanDetail::Brief, width))
+}
+
+/// Draws a plan that lacks only consents, with what each of them accepts.
+pub(super) fn draw_for_consent(plan: &Plan, response: &PlanResponse, width: usize) -> Text {
+    let preflight = status_view::preflight_result(response);
+    let mut out = Text::default();
+    draw_order(&mut out, plan, &preflight, PlanDetail::Brief, width);
+    draw_settings(&mut out, plan, &preflight, PlanDetail::Brief, width);
+    out.paragraph(Tone::Title, "fallback        ", plan.fallback(), width);
+
+    let (risks, mut others): (Vec<Check>, Vec<Check>) =
+        preflight.checks.iter().cloned().partition(|it| it.result == CheckResult::Block);
+    others.retain(|it| it.result != CheckResult::Pass);
+    if !others.is_empty() {
+        status_view::draw_checks(&mut out, &others, width);
+    }
+    append_assessment(&mut out, response, width);
+
+    out.blank_line();
+    let describe = |check: &Check| match check.code {
+        Some(code) => format!("{} ({code})", check.detail),
+        None => check.detail.clone(),
+    };
+    let losses = [&preflight.start_warning, &preflight.start_loss].into_iter().flatten().cloned();
+    for risk in risks.iter().map(describe).chain(losses) {
+        out.paragraph(Tone::Wait, "risk: ", &risk, width);
+    }
+    out
 }
 
 /// Draws what a rollout would do.
@@ -118,7 +153,7 @@ fn draw_with_detail(response: &PlanResponse, detail: PlanDetail, width: usize) -
     let mut open_checks = preflight.checks.clone();
     open_checks.retain(|check| check.result != CheckResult::Pass && has_work);
     if is_brief {
-        draw_brief_checks(&mut out, open_checks, preflight.start_command.is_some(), width);
+        draw_brief_checks(&mut out, open_checks, !preflight.missing_consents.is_empty(), width);
     } else if !open_checks.is_empty() {
         status_view::draw_blockers(&mut out, &preflight.checks, width);
     }

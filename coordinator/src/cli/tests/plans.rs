@@ -111,6 +111,7 @@ pub(crate) fn sample_plan() -> Plan {
         expected_jobs: Vec::new(),
         host_boot_id: None,
         site_check: false,
+        consent_reason: None,
         repair: Vec::new(),
         plugins: Vec::new(),
         schedule: grayfin_types::plan::Schedule::default(),

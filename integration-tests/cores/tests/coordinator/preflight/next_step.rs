@@ -60,8 +60,10 @@ fn one_command_has_every_missing_consent_and_keeps_the_precautions() {
 }
 
 #[test]
-fn no_command_is_printed_if_nothing_or_more_than_a_consent_is_missing() {
-    assert_eq!(start_command(&site(|_| {}), &request(CANARY)), None);
+fn a_command_is_printed_unless_more_than_a_consent_is_missing() {
+    let mut world = site(|_| {});
+    let command = start_command(&world, &request(CANARY)).unwrap();
+    assert_eq!(type_command(&mut world, &command, NEW), []);
 
     let mut world = site(with_feed);
     let accept_losses = vec!["node1/engine/bars".to_owned()];
