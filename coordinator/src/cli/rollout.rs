@@ -90,7 +90,13 @@ pub(crate) enum RolloutCommand {
     Pause(RolloutActionArgs),
     /// Continue after a pause, or after a halt when the cause is fixed; accept the loss of a feed
     /// that the rollout waits for
-    Resume(ResumeArgs),
+    Resume {
+        #[command(flatten)]
+        args: ResumeArgs,
+        /// Then watch it
+        #[arg(long)]
+        watch: bool,
+    },
     /// End the rollout; a host that is down comes up first, unless you leave it down
     Abort(AbortArgs),
     /// Try the failed step again
@@ -198,9 +204,17 @@ pub(crate) async fn run(
         RolloutCommand::Pause(args) => {
             control_rollout(client, control_request(ControlAction::Pause, None), args, output).await
         }
-        RolloutCommand::Resume(args) => {
+        RolloutCommand::Resume { args, watch } => {
             let request = args.to_request(ControlAction::Resume);
-            control_rollout(client, request, &args.action_args, output).await
+            let Some(id) =
+                choose_rollout(client, request.action(), &args.action_args, output).await?
+            else {
+                return Ok(Exit::Refused);
+            };
+            let action_args =
+                RolloutActionArgs { id: Some(id.clone()), ..args.action_args.clone() };
+            let exit = control_rollout(client, request, &action_args, output).await?;
+            if *watch { watch::run(client, Some(&id), None, false, output).await } else { Ok(exit) }
         }
         RolloutCommand::Abort(args) => {
             control_rollout(client, args.to_request(), &args.action_args, output).await
@@ -247,7 +261,25 @@ async fn control_rollout(
     args: &RolloutActionArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let action = request.action();
+    let Some(id) = choose_rollout(client, request.action(), args, output).await? else {
+        return Ok(Exit::Refused);
+    };
+    let request = ControlRequest {
+        request_id: new_request_id(),
+        rollout: id.to_string(),
+        reason: args.reason.clone(),
+        ..request
+    };
+    send_control(client, request, output).await
+}
+
+/// `None` if the operator declines to abort the rollout of somebody else.
+async fn choose_rollout(
+    client: &Client,
+    action: ControlAction,
+    args: &RolloutActionArgs,
+    output: Output,
+) -> Result<Option<RolloutId>, Error> {
     let id = match &args.id {
         Some(id) => id.clone(),
         None => {
@@ -265,19 +297,13 @@ async fn control_rollout(
             let question = format!("Abort the rollout of {cluster}, which {by} has started?");
             if is_abort && can_ask && !client.is_named(by) && !output.confirm(&question)? {
                 output.print_note("Nothing was changed.");
-                return Ok(Exit::Refused);
+                return Ok(None);
             }
             status.id
         }
     };
 
-    let request = ControlRequest {
-        request_id: new_request_id(),
-        rollout: id.to_string(),
-        reason: args.reason.clone(),
-        ..request
-    };
-    send_control(client, request, output).await
+    Ok(Some(id))
 }
 
 /// Returns the default rollout for a command that names none.

@@ -2,7 +2,10 @@
 
 mod halt;
 
-use grayfin_coordinator_core::status_view::lists;
+use grayfin_coordinator_core::{
+    state::{code_policy::code_policy, deadlines::WaitClass},
+    status_view::lists,
+};
 use grayfin_types::{
     Code, RolloutKind,
     health::{ClusterHealth, HealthLevel},
@@ -95,14 +98,34 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, layout: StatusLayout) -> Text
 
     out.blank_line();
     draw_host_table(&mut out, view, now_ms, layout);
-    // A small terminal drops the comparison before it drops any host.
-    let has_unlimited_rows = layout.hosts_max == usize::MAX;
-    if has_unlimited_rows {
+    // A small terminal drops the comparison before any host, but not at a pause: that is for it.
+    if layout.hosts_max == usize::MAX || status.state == RolloutState::Paused {
         draw_comparison(&mut out, view, layout.width);
     }
 
     draw_condition_and_advice(&mut out, status, view, now_ms, layout);
     out
+}
+
+/// Draws a planned pause for somebody who is then asked, and so needs no commands.
+pub(crate) fn draw_pause(status: &RolloutStatus, width: usize, rows: usize) -> Text {
+    let mut view = from_status(status);
+    view.actions.clear();
+    let host_count = view.hosts.len().min(rows);
+    let status = RolloutStatus { situation: Some(view), ..status.clone() };
+
+    let draw = |hosts_max| {
+        draw_rollout(&status, StatusLayout { width, hosts_max, later_ms: 0, full: false })
+    };
+    let mut views = (2..=host_count).rev().map(draw);
+    views.find(|text| text.height() <= rows).unwrap_or_else(|| draw(1))
+}
+
+/// A pause needs no explanation. That of a rollback says what to check.
+fn is_plain_pause(status: &RolloutStatus, wait: &Wait) -> bool {
+    code_policy(wait.code).wait_class == WaitClass::Pause
+        && status.state == RolloutState::Paused
+        && !status.kind().is_rollback()
 }
 
 /// Draws how the cluster does, what the rollout waits for, and what the operator can do.
@@ -114,6 +137,9 @@ fn draw_condition_and_advice(
     layout: StatusLayout,
 ) {
     let is_halted = view.rollout_health == RolloutHealth::Halted;
+    let mut view = view.clone();
+    view.waits.retain(|wait| !is_plain_pause(status, wait));
+    let view = &view;
     let mut waits = view.waits.clone();
     if is_halted {
         // This output is final. An on-call operator reads its last lines: whether writes continue,

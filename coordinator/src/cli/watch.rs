@@ -1,6 +1,7 @@
 //! `rollout watch`: a live view on a terminal; elsewhere a log. It reads every event exactly once
 //! and in order, across coordinator failovers, until the final one.
 
+mod pause;
 pub(super) mod short_log;
 mod short_text;
 
@@ -449,14 +450,64 @@ pub(crate) trait WatchTarget {
     fn detach_message(&self) -> String;
 }
 
-/// Shows a rollout until it ends or halts.
+/// Shows a rollout until it ends or halts. At a planned pause, whoever started it is asked.
 async fn run_live(client: &Client, id: &RolloutId, output: Output) -> Result<Exit, Error> {
-    let fetch = async || {
-        let status = show::fetch_rollout(client, Some(id)).await;
-        client.silence_retries();
-        status
-    };
-    poll_and_draw(fetch, output).await
+    loop {
+        let question = parking_lot::Mutex::new(None);
+        let fetch = async || {
+            let status = show::fetch_rollout(client, Some(id)).await;
+            client.silence_retries();
+            let status = status?;
+            let asks = pause::is_due(client, &status);
+            *question.lock() = asks.then(|| status.clone());
+            Ok(LiveRollout { status, asks })
+        };
+        let exit = poll_and_draw(fetch, output).await?;
+        let Some(paused) = question.into_inner().filter(|_| exit == Exit::Waiting) else {
+            return Ok(exit);
+        };
+
+        let exit = tokio::select! {
+            continues = pause::ask(client, &paused, output) => match continues? {
+                true => continue,
+                false => Exit::Waiting,
+            },
+            () = wait_for_interrupt() => Exit::Interrupted,
+        };
+        output.print_note(&format!(
+            "\nRollout {id} stays paused. `grayfin rollout resume {id} --watch` continues it."
+        ));
+        return Ok(exit);
+    }
+}
+
+struct LiveRollout {
+    status: RolloutStatus,
+    /// A question follows this view.
+    asks: bool,
+}
+
+impl WatchTarget for LiveRollout {
+    const NAME: &'static str = RolloutStatus::NAME;
+
+    fn draw(&self, size: TerminalSize, age: Duration) -> Text {
+        if self.asks {
+            return status_view::draw_pause(
+                &self.status,
+                size.columns.saturating_sub(1),
+                size.rows,
+            );
+        }
+        self.status.draw(size, age)
+    }
+
+    fn exit_code(&self) -> Option<Exit> {
+        self.asks.then_some(Exit::Waiting).or_else(|| self.status.exit_code())
+    }
+
+    fn detach_message(&self) -> String {
+        self.status.detach_message()
+    }
 }
 
 /// Polls, and draws each response over the previous one.

@@ -13,8 +13,11 @@ use std::{
 use clap::Args;
 use grayfin_language::{Language, locale, translate};
 use rustix::{
-    process::{Signal, kill_current_process_group},
-    termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr},
+    process::{Signal, getpgrp, kill_current_process_group},
+    termios::{
+        LocalModes, OptionalActions, QueueSelector, SpecialCodeIndex, tcflush, tcgetattr,
+        tcgetpgrp, tcsetattr,
+    },
 };
 
 pub use self::man_pages::{Shell, completion_script, write_manual};
@@ -148,6 +151,26 @@ pub fn prompt_line(question: &str) -> io::Result<Option<String>> {
     let mut stderr = io::stderr().lock();
     write!(stderr, "{}", sanitize(question))?;
     stderr.flush()?;
+    read_answer(io::stdin().lock())
+}
+
+/// Whether a question can be asked beside other work: a background job that touches the terminal
+/// is stopped.
+pub fn is_foreground() -> bool {
+    is_interactive() && tcgetpgrp(io::stdin()).is_ok_and(|group| group == getpgrp())
+}
+
+/// Asks a question for [`poll_answer`]. What was typed before does not answer it.
+pub fn open_question(question: &str) -> io::Result<()> {
+    tcflush(io::stdin(), QueueSelector::IFlush)?;
+    write!(io::stderr(), "{}", sanitize(question))
+}
+
+/// The answer, once a whole line is typed. It never blocks.
+pub fn poll_answer() -> io::Result<Option<String>> {
+    if rustix::io::ioctl_fionread(io::stdin())? == 0 {
+        return Ok(None);
+    }
     read_answer(io::stdin().lock())
 }
 

@@ -328,6 +328,9 @@ pub struct RolloutStatus {
     /// For how long the client of an unfinished turn has not renewed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
+    /// It is paused between two hosts, as its plan says.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub planned_pause: bool,
     /// The human-readable status; `None` from coordinators that do not produce one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<StatusView>,

@@ -6,7 +6,6 @@ use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, RolloutId, Token,
     events::EventBody,
     host_sequence::SequenceState,
-    plan::PauseAfter,
     reason::{CheckReport, Reason},
     rollout::{HostPhase, RolloutState},
     rule::{check_rule, rule_enforced, test_breaks_rule},
@@ -530,13 +529,7 @@ impl Applier<'_> {
             return;
         }
 
-        let done_count = rollout.hosts.iter().filter(|h| h.phase() == HostPhase::Done).count();
-        let should_pause = match rollout.plan.pause_after {
-            PauseAfter::Never => false,
-            PauseAfter::First => done_count == 1,
-            PauseAfter::Each => done_count > 0,
-        };
-        if should_pause && rollout.state == RolloutState::Running && !rollout.all_ended() {
+        if rollout.is_pause_planned() && rollout.state == RolloutState::Running {
             self.set_state(id, RolloutState::Paused);
         }
     }

@@ -9,6 +9,7 @@ use grayfin_types::{
     host::{NodeSpec, PendingSetting},
     host_sequence::SequenceState,
     pipelines::PipelineId,
+    plan::PauseAfter,
     plan::{CanaryOrder, Plan, PlanRequest},
     reason::{CheckReport, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
@@ -173,6 +174,17 @@ pub struct Halt {
 }
 
 impl Rollout {
+    /// Whether the plan wants a pause after the hosts that are done.
+    pub(crate) fn is_pause_planned(&self) -> bool {
+        let done_count = self.hosts.iter().filter(|it| it.phase() == HostPhase::Done).count();
+        let is_due = match self.plan.pause_after {
+            PauseAfter::Never => false,
+            PauseAfter::First => done_count == 1,
+            PauseAfter::Each => done_count > 0,
+        };
+        is_due && !self.all_ended()
+    }
+
     /// Finds a host's run.
     pub fn host(&self, host: &HostId) -> Option<&HostRun> {
         self.hosts.iter().find(|h| &h.host == host)

@@ -132,6 +132,9 @@ fn build_status(
     }
 
     RolloutStatus {
+        planned_pause: rollout.state == RolloutState::Paused
+            && rollout.current_host().is_none()
+            && rollout.is_pause_planned(),
         id: rollout.id.clone(),
         cluster: rollout.cluster.clone(),
         from: from.into_iter().collect(),

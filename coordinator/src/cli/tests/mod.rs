@@ -102,6 +102,7 @@ pub(crate) fn status() -> RolloutStatus {
     done.ended_ms = Some(START_MS + 320_000);
     RolloutStatus {
         silent_ms: None,
+        planned_pause: false,
         from: vec!["2.00.8.10".parse().unwrap()],
         id: RolloutId::new("4f1c").unwrap(),
         cluster: "trade".parse().unwrap(),
