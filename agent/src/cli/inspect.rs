@@ -46,8 +46,8 @@ pub(super) struct DoctorArgs {
     /// The new version of that upgrade
     #[arg(long, value_name = "VERSION", value_parser = parse_version, requires = "from")]
     to: Option<DdbVersion>,
-    /// Show the notes in full, not only their titles
-    #[arg(long, requires = "from")]
+    /// Also show what passes; with `--from`, show the notes in full
+    #[arg(long)]
     verbose: bool,
     /// Write everything that was found into a new file, without names, addresses and secrets
     #[arg(long, value_name = "FILE")]
@@ -67,7 +67,7 @@ pub(super) fn doctor(args: &DoctorArgs) -> Result<(), CliError> {
         (None, Some(file)) => {
             let report =
                 doctor::read_report(file).map_err(|e| CliError::usage(None, error_chain(&e)))?;
-            print_findings(&Findings::from_report(&report), args.json)
+            print_findings(&Findings::from_report(&report), args)
         }
         (None, None) => run_doctor(args),
     }
@@ -118,7 +118,7 @@ fn run_doctor(args: &DoctorArgs) -> Result<(), CliError> {
     }
     let report = runtime.block_on(DoctorReport::diagnose(&prober));
 
-    let verdict = print_findings(&Findings::from_report(&report), args.json);
+    let verdict = print_findings(&Findings::from_report(&report), args);
     if let Some(file) = &args.report {
         let users = prober.pool().credentials().users();
         doctor::write_report(file, &report, &users)
@@ -133,11 +133,11 @@ fn run_doctor(args: &DoctorArgs) -> Result<(), CliError> {
 }
 
 /// Prints the findings; fails if a rollout cannot rely on all of them.
-fn print_findings(findings: &Findings, as_json: bool) -> Result<(), CliError> {
-    if as_json {
+fn print_findings(findings: &Findings, args: &DoctorArgs) -> Result<(), CliError> {
+    if args.json {
         print_json(&serde_json::json!(findings))?;
     } else {
-        findings.print(&mut plain_output())?;
+        findings.print(&mut plain_output(), args.verbose)?;
     }
     if findings.well {
         return Ok(());

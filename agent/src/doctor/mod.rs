@@ -234,10 +234,25 @@ impl Findings {
         self.rows.iter().filter(|row| !row.rely)
     }
 
-    /// Prints a table, and the remedy for each failed row.
-    pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
+    /// Prints a count, and each failed row with its remedy. `verbose` adds the table of all rows.
+    pub fn print(&self, out: &mut impl Write, verbose: bool) -> io::Result<()> {
         let Self { cluster, host, made: probed_at, .. } = self;
         writeln!(out, "Cluster {cluster} as seen from {host}, {probed_at}")?;
+        if verbose {
+            self.print_rows(out)?;
+        }
+
+        let total = self.rows.len();
+        let passed = total - self.failed_rows().count();
+        let hint = if verbose { "" } else { "; `--verbose` lists them" };
+        writeln!(out, "{passed} of {total} checks pass{hint}.")?;
+        if self.well {
+            return writeln!(out, "A rollout can rely on all of this.");
+        }
+        self.print_failures(out)
+    }
+
+    fn print_rows(&self, out: &mut impl Write) -> io::Result<()> {
         for (category, title) in [
             (RowCategory::Call, "DOLPHINDB"),
             (RowCategory::Host, "THIS HOST"),
@@ -252,14 +267,7 @@ impl Findings {
             writeln!(out)?;
             print_table(out, &table, WIDTHS)?;
         }
-
-        writeln!(out)?;
-        let has_passed = self.well;
-        if has_passed {
-            return writeln!(out, "A rollout can rely on all of this.");
-        }
-
-        self.print_failures(out)
+        writeln!(out)
     }
 
     /// Prints each failed row with its answer, its effect and its remedy.

@@ -66,7 +66,7 @@ async fn every_row_agrees_where_all_is_as_the_catalogue_says() {
     // No process runs here, and that is said.
     assert!(!findings.well);
     let mut printed = Vec::new();
-    findings.print(&mut printed).unwrap();
+    findings.print(&mut printed, true).unwrap();
     let printed = String::from_utf8(printed).unwrap();
     assert!(
         printed.contains("it does not run") && printed.contains("  do    start it"),

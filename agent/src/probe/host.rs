@@ -255,6 +255,7 @@ impl Prober {
             settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
             pending_settings: Some(config.pending),
             uncompared_nodes: config.uncompared,
+            ignored_settings: config.ignored,
             preloaded_plugins: config.preloaded.into_iter().collect(),
             orca_settings: config.orca,
             problems,

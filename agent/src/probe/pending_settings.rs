@@ -40,6 +40,7 @@ const REPORTED_MAX: usize = 200;
 pub(super) struct NextConfig {
     pub(super) pending: Observed<Vec<PendingSetting>>,
     pub(super) uncompared: Vec<UncomparedNode>,
+    pub(super) ignored: BTreeSet<String>,
     pub(super) preloaded: BTreeSet<String>,
     pub(super) missing_plugins: Vec<Problem>,
     pub(super) orca: Vec<OrcaSetting>,
@@ -50,6 +51,7 @@ impl Default for NextConfig {
         Self {
             pending: Observed::Unknown("they were not compared yet".to_owned()),
             uncompared: Vec::new(),
+            ignored: BTreeSet::new(),
             preloaded: BTreeSet::new(),
             missing_plugins: Vec::new(),
             orca: Vec::new(),
@@ -79,8 +81,15 @@ impl Prober {
         };
         let versions = self.stream_node_versions(&running).await;
         let installation = Arc::clone(&self.0.installation);
-        run_blocking(move || {
-            compare_all(&installation, &running, live_settings.as_deref(), &versions)
+
+        // A host without a controller has no `cluster.cfg`, or only the package's example.
+        let has_controller =
+            running.iter().any(|(it, _)| it.source.spec.role == NodeRole::Controller);
+        let live = live_settings.as_deref().ok().filter(|_| has_workers && has_controller);
+        let ignored = live.map(|it| ignored_keys(local.configured.cluster_cfg.pairs(), it));
+        run_blocking(move || NextConfig {
+            ignored: ignored.unwrap_or_default(),
+            ..compare_all(&installation, &running, live_settings.as_deref(), &versions)
         })
         .await
     }
@@ -148,6 +157,13 @@ impl Prober {
         }
         problems
     }
+}
+
+fn ignored_keys(file: Vec<(String, String)>, live: &[(String, String)]) -> BTreeSet<String> {
+    let is_live = |(key, value): &(String, String)| {
+        live.iter().any(|it| it.0.eq_ignore_ascii_case(key) && it.1 == *value)
+    };
+    file.into_iter().filter(|it| !is_live(it)).map(|(key, _)| key).take(REPORTED_MAX).collect()
 }
 
 /// Compares each node's running settings with the configuration of its next start. A node that

@@ -134,7 +134,9 @@ async fn add(
     let hosts = || lines.iter().flat_map(|line| &line.hosts);
     Ok(if hosts().any(|host| matches!(host.transfer_state, TransferState::Stuck { .. })) {
         Exit::Refused
-    } else if hosts().all(|host| is_settled(&host.transfer_state)) {
+    } else if !wait && pending_message(&lines, false, Duration::ZERO).is_none()
+        || hosts().all(|host| is_settled(&host.transfer_state))
+    {
         Exit::Done
     } else {
         Exit::Waiting

@@ -515,13 +515,37 @@ fn draw_notes(out: &mut Text, findings: &[CheckReport], width: usize) {
 pub(crate) fn draw_blockers(out: &mut Text, checks: &[Check], width: usize) {
     let is_blocker = |check: &&Check| !matches!(check.result, CheckResult::Pass);
     let blockers: Vec<Check> = checks.iter().filter(is_blocker).cloned().collect();
-    if !blockers.is_empty() {
-        draw_checks(out, &blockers, width);
-    }
+    draw_open_checks(out, &blockers, width);
     out.line(
         Tone::Plain,
         format!("{} of {} checks pass", checks.len() - blockers.len(), checks.len()),
     );
+}
+
+/// Draws checks that do not pass. A missing host agent or a refused login leaves most facts
+/// unknown: the checks that only wait for these share a line.
+pub(crate) fn draw_open_checks(out: &mut Text, checks: &[Check], width: usize) {
+    let blinds =
+        |it: &&Check| matches!(it.code, Some(Code::AgentMissing | Code::CredentialsRefused));
+    let cause = checks.iter().find(blinds);
+    let only_waits = |check: &Check| {
+        cause.is_some_and(|cause| {
+            let lacks_facts = matches!(check.code, Some(Code::FactUnknown | Code::FactStale));
+            check.result == CheckResult::Wait
+                && check.name != cause.name
+                && (lacks_facts || check.code == cause.code && check.remedy.is_empty())
+        })
+    };
+
+    let (dependents, shown): (Vec<Check>, Vec<Check>) =
+        checks.iter().cloned().partition(only_waits);
+    if !shown.is_empty() {
+        draw_checks(out, &shown, width);
+    }
+    if let Some(cause) = cause.filter(|_| !dependents.is_empty()) {
+        let text = format!("checks that only wait for `{}`: {}", cause.name, dependents.len());
+        out.paragraph(Tone::Wait, "", &text, width);
+    }
 }
 
 /// Draws the checks listed in an explanation.

@@ -81,6 +81,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         pending_settings: Some(Observed::Known(Vec::new())),
         uncompared_nodes: Vec::new(),
+        ignored_settings: [].into(),
         preloaded_plugins: Vec::new(),
         workload: grayfin_types::host::WorkloadFacts::default(),
         problems: Vec::new(),

@@ -513,6 +513,9 @@ pub struct HostFacts {
     /// The running nodes that `pending_settings` says nothing about.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncompared_nodes: Vec<UncomparedNode>,
+    /// The keys of a controller's file `cluster.cfg` for which the live one has no such value.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ignored_settings: BTreeSet<String>,
     /// The plugins that its nodes would preload, as of the last full probe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preloaded_plugins: Vec<String>,

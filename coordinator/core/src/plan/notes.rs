@@ -34,11 +34,6 @@ const ZONES: &str = "while a host is down, a cluster with zones refuses dropData
                      renameTable, truncate, dropPartition without forceDelete, dropColumn and \
                      replaceColumn";
 
-/// With HA the controllers read the file only at the cluster's very first start.
-const RAFT_HOLDS_SETTINGS: &str = "an edit of the file cluster.cfg has no effect: in an HA \
-                                   cluster, Raft holds the settings of data and compute nodes. \
-                                   Change them on the controller's web page";
-
 /// How many changed settings are listed; the rest are counted.
 const SETTINGS_MAX: usize = 30;
 
@@ -234,9 +229,22 @@ fn setting_notes(input: &GateInput<'_>) -> Vec<String> {
         notes.push("no configured setting differs from its running value".to_owned());
     }
     if input.kind.is_restart() && input.controllers().is_ok_and(|it| it.len() > 1) {
-        notes.push(RAFT_HOLDS_SETTINGS.to_owned());
+        notes.extend(ignored_settings_note(input));
     }
     notes
+}
+
+/// With HA the controllers read the file only at the cluster's very first start.
+fn ignored_settings_note(input: &GateInput<'_>) -> Option<String> {
+    let facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+    let keys = BTreeSet::from_iter(facts.flat_map(|it| &it.ignored_settings));
+    let keys = join_names(keys.into_iter().take(SETTINGS_MAX));
+    (!keys.is_empty()).then(|| {
+        format!(
+            "`{keys}` in the file cluster.cfg has no effect: in an HA cluster, Raft holds the \
+             settings of data and compute nodes. Change them on the controller's web page"
+        )
+    })
 }
 
 /// One sentence for each change and its nodes, up to `SETTINGS_MAX`. The rest is only counted.

@@ -101,9 +101,7 @@ pub(super) fn draw_for_consent(plan: &Plan, response: &PlanResponse, width: usiz
     let (risks, mut others): (Vec<Check>, Vec<Check>) =
         preflight.checks.iter().cloned().partition(|it| it.result == CheckResult::Block);
     others.retain(|it| it.result != CheckResult::Pass);
-    if !others.is_empty() {
-        status_view::draw_checks(&mut out, &others, width);
-    }
+    status_view::draw_open_checks(&mut out, &others, width);
     append_assessment(&mut out, response, width);
 
     out.blank_line();
@@ -167,9 +165,7 @@ fn draw_brief_checks(out: &mut Text, mut checks: Vec<Check>, has_command: bool, 
         .iter_mut()
         .filter(|it| has_command && it.result == CheckResult::Block)
         .for_each(|it| it.remedy.clear());
-    if !checks.is_empty() {
-        status_view::draw_checks(out, &checks, width);
-    }
+    status_view::draw_open_checks(out, &checks, width);
     let hint = if has_command {
         "`--verbose` shows the remedies, and the rest of the plan"
     } else {
@@ -284,10 +280,14 @@ fn order_cells(host: &HostPlan, preflight: &Preflight) -> [String; 4] {
         replicas_min,
         ..
     } = &host.stays;
+    let describe_up = |up, total| match total {
+        0 => "unknown".to_owned(),
+        _ => format!("{up} of {total} up"),
+    };
     [
         ms.map_or_else(String::new, format_estimate),
-        format!("{controllers} of {controllers_of} up"),
-        format!("{data_nodes} of {data_nodes_of} up"),
+        describe_up(*controllers, *controllers_of),
+        describe_up(*data_nodes, *data_nodes_of),
         replicas_min.map_or_else(|| "-".to_owned(), |least| format!("{least} left")),
     ]
 }
