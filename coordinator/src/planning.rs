@@ -45,8 +45,12 @@ pub(crate) async fn plan(
     by: String,
 ) -> Result<PlanResponse, Status> {
     request.by = by;
-    let mut reasons =
-        request.overrides.iter().map(|(_, reason)| reason).chain(&request.accept_compat_risk);
+    let mut reasons = request
+        .overrides
+        .iter()
+        .map(|(_, reason)| reason)
+        .chain(&request.accept_compat_risk)
+        .chain(&request.consent_reason);
     reasons.try_for_each(|reason| auth::check_reason(reason))?;
     if let Some(consent) = &request.rollback {
         auth::check_reason(&consent.reason)?;

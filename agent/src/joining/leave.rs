@@ -21,6 +21,7 @@ use crate::{
         restart_after_failure,
     },
     packages::is_staging_dir_name,
+    packages::old_tree_token,
     probe::own_databases,
     terminal::{
         CliError, ConfigArg, Prompter, SERVICE, Terminal, command_runtime, confirm, load_config,
@@ -194,15 +195,23 @@ fn remove_empty_dirs(settings: &AgentConfig, secrets: &[&PathBuf]) {
 
 /// Unpacked packages next to an installation, which were never used.
 fn staged_packages(installation: &Installation) -> Vec<PathBuf> {
+    adjacent_entries(installation, |name| {
+        name.starts_with('.')
+            && is_staging_dir_name(&installation.server_dir, installation.cluster.as_str(), name)
+    })
+}
+
+/// The old software of an upgrade that did not end, or that an earlier release has made.
+fn old_trees(installation: &Installation) -> Vec<PathBuf> {
+    adjacent_entries(installation, |name| old_tree_token(&installation.server_dir, name).is_some())
+}
+
+fn adjacent_entries(installation: &Installation, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let search_dirs = [installation.server_dir.parent(), Some(installation.server_dir.as_path())];
     let entries = search_dirs.into_iter().flatten().filter_map(|folder| fs::read_dir(folder).ok());
-    let staging_dirs = entries.flatten().flatten().filter(|entry| {
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
-        name.starts_with('.')
-            && is_staging_dir_name(&installation.server_dir, installation.cluster.as_str(), &name)
-    });
-    staging_dirs.map(|entry| entry.path()).collect()
+    let entries =
+        entries.flatten().flatten().filter(|it| matches(&it.file_name().to_string_lossy()));
+    entries.map(|entry| entry.path()).collect()
 }
 
 /// Prints what is left, and who may remove it. `alone` means that the coordinators were not
@@ -224,8 +233,13 @@ fn print_leftovers(
     }
 
     let folders = settings.installations.iter().flat_map(|it| [&it.package_dir, &it.backup_dir]);
-    let mut leftovers: Vec<&PathBuf> =
-        leftover_files.iter().chain(folders).filter(|path| path.exists()).collect();
+    let old_trees = Vec::from_iter(settings.installations.iter().flat_map(|it| old_trees(it)));
+    let mut leftovers: Vec<&PathBuf> = leftover_files
+        .iter()
+        .chain(folders)
+        .chain(&old_trees)
+        .filter(|path| path.exists())
+        .collect();
     leftovers.sort();
     leftovers.dedup();
     if !leftovers.is_empty() {
@@ -310,5 +324,19 @@ mod tests {
         let left = files(folder.path());
         assert!(left.contains(&"secrets/agent.key".to_owned()), "{left:?}");
         assert!(!left.iter().any(|name| name.contains("stage")), "{left:?}");
+    }
+
+    #[test]
+    fn an_old_software_tree_is_named_among_what_stays() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = settings(folder.path(), MADE_BY);
+        for name in [".grayfin-old-server-7", ".grayfin-old-other-7"] {
+            fs::create_dir_all(folder.path().join("ddb").join(name)).unwrap();
+        }
+
+        let mut screen = Vec::new();
+        print_leftovers(&mut screen, &settings, &[], false).unwrap();
+        let screen = String::from_utf8(screen).unwrap();
+        assert!(screen.contains("old-server-7") && !screen.contains("old-other"), "{screen}");
     }
 }

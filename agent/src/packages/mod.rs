@@ -31,8 +31,8 @@ use crate::files::{self, Disk, IoControl, hash_file};
 pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
 pub use plugins::{inspect_plugin, list_installed_plugins, read_plugin_descriptions};
 pub use unpacked::{
-    PluginOverlay, STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir, is_staging_dir_name,
-    staging_dir,
+    OLD_PREFIX, PluginOverlay, STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir,
+    is_staging_dir_name, old_tree_token, staging_dir,
 };
 
 /// Package contents that an upgrade never touches: the site's configuration, licence and work

@@ -313,6 +313,15 @@ fn rename_domain(path: &Path) -> Option<(u64, u64, bool)> {
     Some((device, mount, flags.is_ok_and(|flags| flags.contains(IFlags::PROJECT_INHERIT))))
 }
 
+/// An upgrade moves the old software into a directory whose name begins with this.
+pub const OLD_PREFIX: &str = ".grayfin-old-";
+
+/// The fencing token in the name of such a directory, if it belongs to this installation.
+pub fn old_tree_token(server_dir: &Path, name: &str) -> Option<u64> {
+    let server_dir_name = server_dir.file_name()?.to_string_lossy();
+    name.strip_prefix(OLD_PREFIX)?.strip_prefix(&*server_dir_name)?.strip_prefix('-')?.parse().ok()
+}
+
 /// A Grayfin directory next to the installation, or inside it if files cannot be renamed between
 /// the two. Its name includes the installation's, because another one may have the same parent.
 pub fn adjacent_dir(server_dir: &Path, prefix: &str, suffix: &str) -> PathBuf {

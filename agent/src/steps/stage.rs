@@ -13,6 +13,7 @@ use crate::{
     config::Installation,
     files::{self, PathExt, display_path, remove_tree, sync_rename},
     host::state_dirs::{BackupSource, measure_sizes},
+    packages::old_tree_token,
     packages::{StagedPackage, obstacles::InstalledTree},
     step_context::{Context, StepError},
     step_summary::StepSummary,
@@ -28,7 +29,7 @@ use crate::{
         },
         host::{HostStep, HostSteps, Precheck, VerifiedStage},
         software::{
-            DryRun, OLD_PREFIX, dry_run_native, dry_run_script,
+            DryRun, dry_run_native, dry_run_script,
             edited_files::{ensure_edits_named, ensure_init_script_unedited},
             loading::ensure_loadable,
             plugins::ensure_installable,
@@ -229,7 +230,8 @@ async fn check_disk_space(
     .await
 }
 
-/// Removes unpacked packages, old trees and old backups once the host is up.
+/// Removes unpacked packages, old trees and old backups once the host is up. The backup has the
+/// files of this lock's old tree.
 pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
     let host = host.clone();
     ctx.run_blocking(move |ctx| {
@@ -242,7 +244,7 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<StepSumm
         for dir in dirs.into_iter().flatten() {
             for name in dir_entry_names(dir) {
                 if crate::packages::is_staging_dir_name(server_dir, cluster, &name)
-                    || is_older_tree(ctx, &name)
+                    || old_tree_token(server_dir, &name).is_some_and(|it| it <= ctx.token().0)
                 {
                     remove_tree(disk, &dir.join(&name)).map_err(to_step_error)?;
                 }
@@ -300,16 +302,6 @@ fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
         Some(obstacle) => Err(StepError::new(Code::UpgradeFailed, obstacle.describe(executable))),
         None => Ok(()),
     }
-}
-
-/// Whether `name` is the old tree of an earlier lock on this installation.
-fn is_older_tree(ctx: &Context, name: &str) -> bool {
-    let server_dir_name =
-        ctx.installation().server_dir.file_name().unwrap_or_default().to_string_lossy();
-    name.strip_prefix(OLD_PREFIX)
-        .and_then(|rest| rest.strip_prefix(server_dir_name.as_ref())?.strip_prefix('-'))
-        .and_then(|token| token.parse::<u64>().ok())
-        .is_some_and(|token| token < ctx.token().0)
 }
 
 fn dir_entry_names(dir: &Path) -> Vec<String> {

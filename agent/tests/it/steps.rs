@@ -69,7 +69,7 @@ async fn a_host_goes_through_the_whole_sequence() {
         .unwrap()
         .map(|e| e.unwrap().file_name().into_string().unwrap())
         .collect();
-    assert!(!left.iter().any(|name| name.contains("stage")), "{left:?}");
+    assert!(!left.iter().any(|name| name.starts_with(".grayfin")), "{left:?}");
 }
 
 #[tokio::test]

@@ -315,11 +315,11 @@ fn packages_from_the_command_line() {
         assert!(grayfin(&lab, &["package", "list"]).await.expect(0).out.contains("No package"));
 
         // The host agents here never ask for it.
-        let added = grayfin(&lab, &["package", "add", "--no-wait", &file]).await.expect(3);
+        let added = grayfin(&lab, &["package", "add", "--no-wait", &file]).await.expect(0);
         assert!(added.out.contains(FILE) && added.out.contains("1 of 1"), "{}", added.out);
         assert!(added.out.contains("0 of 3"), "{}", added.out);
         let again = grayfin(&lab, &["package", "add", "--no-wait", "--json", &file]).await;
-        let lines: Vec<PackageInfo> = again.expect(3).document();
+        let lines: Vec<PackageInfo> = again.expect(0).document();
         assert_eq!((lines.len(), lines[0].sha256.as_str()), (1, &*sha256_hex(&content())));
 
         let unknown = grayfin(&lab, &["package", "remove", "2.00.1"]).await.expect(1);

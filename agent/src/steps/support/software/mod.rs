@@ -20,6 +20,7 @@ use crate::{
     backup::Backup,
     files::{PathExt, decode_path, display_path, volumes::nested_mounts},
     host::state_dirs::BackupSource,
+    packages::OLD_PREFIX,
     packages::{
         self, BINARY, Error, StagedPackage, adjacent_dir, obstacles::Obstacle, preview::FileChanges,
     },
@@ -65,9 +66,6 @@ pub(in crate::steps) fn compare_with_backup(
     );
     Err(StepError::new(code, text))
 }
-
-/// The name prefix of old trees.
-pub(in crate::steps) const OLD_PREFIX: &str = ".grayfin-old-";
 
 /// What an upgrade would do.
 #[derive(Debug)]

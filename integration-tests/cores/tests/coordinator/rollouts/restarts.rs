@@ -120,6 +120,8 @@ fn a_changed_setting_is_listed_and_only_a_changed_identity_is_refused() {
         let mut world = World::new(3);
         world.look_around(NEW);
         facts(&mut world).pending_settings = settings;
+        assert!(!world.plan(&restart(&[])).preflight.unwrap().notes.concat().contains("no effect"));
+        facts(&mut world).ignored_settings = ["workerNum".to_owned()].into();
         let (restart, upgrade) = (world.plan(&restart(&[])), world.plan(&request(CANARY)));
         assert_eq!((codes(&restart), restart.ready), (expected.clone(), expected.is_empty()));
         assert_eq!(upgrade.ready, expected != [Code::NodeWouldChange]);
@@ -127,7 +129,7 @@ fn a_changed_setting_is_listed_and_only_a_changed_identity_is_refused() {
             let notes = [restart, upgrade].map(|it| it.preflight.unwrap().notes);
             let change = "node2: `maxMemSize` changes from «a» to «b» (f)";
             assert_eq!([&notes[0][0], &notes[1][0]], [change; 2]);
-            assert_eq!(notes.map(|it| it[1].contains("has no effect")), [true, false]);
+            assert_eq!(notes.map(|it| it[1].starts_with("`workerNum` in the file")), [true, false]);
         }
     }
 }
