@@ -188,9 +188,9 @@ fn summarize_checks(subject: &str, findings: &[CheckReport]) -> String {
     }
     match checks_with(CheckResult::NotJudged).as_slice() {
         [] => {}
-        [check] => text.push_str(&format!("; `{check}` is not judged")),
+        [check] => text.push_str(&format!("; `{check}` is not checked")),
         checks => {
-            text.push_str(&format!("; `{checks}` are not judged", checks = checks.join(", ")));
+            text.push_str(&format!("; `{checks}` are not checked", checks = checks.join(", ")));
         }
     }
     text

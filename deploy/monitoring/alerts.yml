@@ -20,7 +20,7 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }} may not serve"
+          summary: "{{ $labels.cluster }} may be unavailable"
           description: "This cannot wait. Type: grayfin rollout list"
       - alert: GrayfinRolloutHalted
         expr: grayfin_rollout_state{state="halted"} == 1

@@ -370,7 +370,7 @@ fn collect_remarks(
     let topology = topology_remark(nodes, files, has_node_list).filter(|_| is_list_read);
     let other_dirs = location.other_dirs.iter().map(|dir| {
         format!(
-            "`{}` may have the files in use, and was not judged: name it to judge those",
+            "`{}` may have the files in use, and was not checked: name it to check those",
             dir.display()
         )
     });

@@ -204,7 +204,7 @@ fn workload_rows(workload: &grayfin_types::host::WorkloadFacts) -> [Row; 2] {
         let summary = if unread_nodes.is_empty() {
             count.to_string()
         } else {
-            format!("not readable on {nodes}, so not judged there")
+            format!("not readable on {nodes}, so not checked there")
         };
         Row::passed(RowCategory::Host, subject, expected, summary)
     };

@@ -281,7 +281,7 @@ mod tests {
         // The other worker has closed the runtime when it drops what waits there.
         assert!(dropped.recv().is_err());
         resume_tx.send(()).unwrap();
-        assert_eq!(result_rx.recv().ok(), None, "a step that never ran was judged");
+        assert_eq!(result_rx.recv().ok(), None, "a step that never ran was checked");
     }
 
     type Never = std::future::Pending<Result<StepSummary, StepError>>;

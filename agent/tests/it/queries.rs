@@ -63,7 +63,7 @@ async fn an_unreadable_list_is_not_judged() {
     let unread =
         RunningQueries { unread: ["node43".parse().unwrap()].into(), ..RunningQueries::default() };
     let summary = quiesce(&Host::up().await, vec![unread]).await;
-    assert!(summary.contains("the queries on `node43` are not judged"), "{summary}");
+    assert!(summary.contains("the queries on `node43` are not checked"), "{summary}");
 }
 
 #[tokio::test]

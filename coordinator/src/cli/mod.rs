@@ -459,7 +459,7 @@ enum Command {
     /// Test the notifications that Grayfin sends
     #[command(subcommand)]
     Notify(NotifyCommand),
-    /// Open the page in a browser
+    /// Open the web UI in a browser
     #[command(subcommand)]
     Web(web::WebCommand),
     /// List the coordinators and who leads

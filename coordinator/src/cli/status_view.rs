@@ -574,7 +574,7 @@ pub(crate) fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
             CheckResult::Block => ("BLOCK", Tone::Bad),
             CheckResult::Wait => ("WAIT", Tone::Wait),
             CheckResult::Overridden => ("ignored", Tone::Wait),
-            CheckResult::NotJudged => ("not judged", Tone::Wait),
+            CheckResult::NotJudged => ("not checked", Tone::Wait),
             CheckResult::Pass => ("pass", Tone::Plain),
             CheckResult::Other => ("?", Tone::Plain),
         };

@@ -22,7 +22,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum WebCommand {
-    /// Print a link that opens the page with your rights; it works once, for five minutes
+    /// Print a link that opens the web UI with your rights; it works once, for five minutes
     Login,
 }
 

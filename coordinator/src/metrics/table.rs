@@ -64,7 +64,7 @@ metrics! {
     RolloutEnd: "grayfin_rollout_end_timestamp_seconds" ["cluster"]
         => "When the newest rollout ended.",
     RolloutUrgent: "grayfin_rollout_urgent" ["cluster"]
-        => "During a rollout: 1 if the database may not serve, or nobody knows.",
+        => "During a rollout: 1 if the database may be unavailable, or nobody knows.",
     RolloutNotificationUnsent: "grayfin_rollout_notice_unsent" ["cluster"]
         => "1 if a notification of the newest rollout did not go out.",
     CanaryAcknowledgedRows: "grayfin_canary_acknowledged_rows" ["cluster"]

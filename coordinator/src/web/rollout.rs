@@ -404,7 +404,7 @@ fn check_row(check: &Check) -> Html {
         CheckResult::Block => (Tone::Bad, "blocks"),
         CheckResult::Wait => (Tone::Wait, "waits"),
         CheckResult::Overridden => (Tone::Wait, "ignored"),
-        CheckResult::NotJudged => (Tone::Wait, "not judged"),
+        CheckResult::NotJudged => (Tone::Wait, "not checked"),
         CheckResult::Pass => (Tone::Good, "passes"),
         CheckResult::Other => (Tone::Plain, "?"),
     };

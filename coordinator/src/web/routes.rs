@@ -239,7 +239,7 @@ async fn show_login_form(
         let form = html! {
             form method="post" {
                 input type="hidden" name="nonce" value=(new_secret());
-                button { (LocalizedText("Open the page")) }
+                button { (LocalizedText("Open the web UI")) }
             }
         };
         anonymous_response(StatusCode::OK, "This link works once", &form)

@@ -27,7 +27,7 @@ impl Lab {
                 let screen = status.situation.as_ref().context("a status view")?;
                 let health = screen.health.as_ref().context("the cluster's health")?;
                 let asks = screen.waits.iter().any(|it| it.responsible != Responsible::Automatic)
-                    || health.text.contains("may not serve")
+                    || health.text.contains("may be unavailable")
                     || screen.hosts.iter().any(|it| it.step.contains("is down"));
                 ensure!(!asks, "it asks for a person: {screen:#?}");
                 if screen.rollout_health == RolloutHealth::Ended {

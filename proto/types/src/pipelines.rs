@@ -32,7 +32,7 @@ pub struct OrcaSetting {
 /// Names the checks that could read their pipelines before a host, and no longer can.
 pub fn describe_unjudged(checks: &BTreeSet<String>) -> Option<String> {
     let checks = crate::text::join_names(checks);
-    (!checks.is_empty()).then(|| format!("no longer judged: `{checks}`, so check that yourself"))
+    (!checks.is_empty()).then(|| format!("no longer checked: `{checks}`, so check that yourself"))
 }
 
 /// Replication with a backlog has stalled if it does not advance for this long. One large write may

@@ -360,9 +360,9 @@ pub struct Plan {
 }
 
 /// What can be done if an upgrade goes wrong.
-pub const UPGRADE_FALLBACK: &str = "A host rolls back until the new version starts on it. After \
-                                    that, abort, and upgrade to a version with the fix; or see \
-                                    `grayfin help rollback`";
+pub const UPGRADE_FALLBACK: &str = "A failed step is undone until the new version has started on its host. \
+    After that there is no undo: abort, and upgrade to a version with the fix; or see \
+    `grayfin help rollback`";
 
 /// The same for a rollback.
 const ROLLBACK_FALLBACK: &str = "If the older version fails, no other host is stopped. Abort, and \

@@ -259,7 +259,7 @@ const SCHEDULES: Function = Function {
     has_fallback: true,
     is_advisory: true,
     purpose: "keep a host up while one of its scheduled jobs is due",
-    without: "not readable: scheduled jobs are not judged",
+    without: "not readable: scheduled jobs are not checked",
     ..READS
 };
 

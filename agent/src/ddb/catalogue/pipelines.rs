@@ -13,7 +13,7 @@ const REPLICATION: Function = Function {
     has_fallback: true,
     is_advisory: true,
     purpose: "see that replication between clusters goes on",
-    without: "not in use, or not readable: replication is not judged",
+    without: "not in use, or not readable: replication is not checked",
     ..READS
 };
 
@@ -54,7 +54,7 @@ const ORCA: Function = Function {
     on: CallTarget::Workers,
     since: &[[3, 0, 3, 0]],
     purpose: "see that stream graphs run again, and which would lose their state",
-    without: "not in use, or not readable: stream graphs are not judged",
+    without: "not in use, or not readable: stream graphs are not checked",
     ..REPLICATION
 };
 

@@ -69,7 +69,7 @@ pub(crate) fn loss_of_running_rollout(id: &RolloutId) -> String {
 
 pub(crate) fn host_is_soaking(id: &RolloutId) -> String {
     format!(
-        "rollout {id} still judges it: let it pass its soak, or `grayfin rollout abort \
+        "rollout {id} still checks it: let it pass its soak, or `grayfin rollout abort \
                  {id}` first"
     )
 }

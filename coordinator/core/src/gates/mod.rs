@@ -387,7 +387,7 @@ impl Findings {
     /// The verdict of a check that cannot pass before a failed host is up again.
     fn excused() -> Self {
         Self {
-            note: Some(Note::skip("not judged until the failed host is repaired".to_owned())),
+            note: Some(Note::skip("not checked until the failed host is repaired".to_owned())),
             ..Self::default()
         }
     }

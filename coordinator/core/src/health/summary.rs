@@ -109,7 +109,7 @@ impl Health<'_> {
         if self.lacks_copies && has_all_data_nodes {
             sentences.push("Some chunks lack copies, or are being copied.".to_owned());
         } else if facts.chunks.is_none() && has_no_symptom {
-            sentences.push("Chunks are not checked.".to_owned());
+            sentences.push("The replicas of the chunks are not scanned now.".to_owned());
         }
         if self.facts.is_probed && has_no_symptom {
             sentences.extend(self.describe_gaps());
@@ -170,7 +170,7 @@ impl Health<'_> {
             Some(why) if let Some(host) = self.planned_write_pause() => {
                 format!("Writes may pause while {host} restarts: {why}.")
             }
-            Some(why) => format!("The database may not serve: {why}."),
+            Some(why) => format!("The database may be unavailable: {why}."),
             None if let Some(why) = &self.workload_failure => {
                 format!("The database serves, but not everything works: {why}.")
             }

@@ -102,5 +102,5 @@ pub(crate) fn describe_lost_rows(view: &View, rollout: &Rollout) -> Option<Strin
         ));
     }
     let why = data_loss::vanished_table(rollout)?;
-    Some(format!("The database may not serve: {}: {}.", why.subject, why.evidence))
+    Some(format!("The database may be unavailable: {}: {}.", why.subject, why.evidence))
 }

@@ -139,7 +139,7 @@ fn effect_and_remedy(code: Code) -> (&'static str, &'static str) {
         )
     } else if code == Code::ConfigUnreadable {
         (
-            "if DolphinDB ignores the key, Grayfin judges a setting that is not in effect",
+            "if DolphinDB ignores the key, Grayfin checks a setting that is not in effect",
             "spell the key as the vendor's manual does, or remove the line",
         )
     } else if code == Code::BackupsExposed {

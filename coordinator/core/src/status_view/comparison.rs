@@ -184,7 +184,7 @@ fn describe_probes(
         Speed::Suspect => (false, "slow so far".to_owned()),
         Speed::NotJudged(why) => (false, format!("answers; latency is {}", not_judged(why))),
         Speed::Fine if is_current => (false, "passes".to_owned()),
-        Speed::Fine => (false, "passed earlier".to_owned()),
+        Speed::Fine => (false, "passed at its last check".to_owned()),
     }
 }
 

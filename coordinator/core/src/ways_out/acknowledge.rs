@@ -80,7 +80,9 @@ impl Situation<'_> {
             (false, false) if failures.is_empty() => {
                 format!("clear {names}, only after a false alarm")
             }
-            (false, false) => format!("clear only {names}, since {versions} was last seen to fail"),
+            (false, false) => format!(
+                "clear the failure of {names}; {versions} stays blocked, since it failed at its last check"
+            ),
         };
 
         if clears_version {

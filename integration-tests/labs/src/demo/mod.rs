@@ -66,7 +66,7 @@ pub struct Arguments {
     /// Leave out the controls at the end.
     #[arg(long)]
     pub no_controls: bool,
-    /// Print the address of the page. On a terminal, wait for Enter before the upgrade and after it.
+    /// Print the address of the web UI. On a terminal, wait for Enter before the upgrade and after it.
     #[arg(long, conflicts_with = "server")]
     pub web: bool,
     /// The vendor's packages.
@@ -241,7 +241,7 @@ async fn run_scenario(
     let start = ["start", name, "--to", TO, "--watch", "--until-halt", "--rate", CANARY_RATE];
     let (status, seen) = run_rollout(lab, &start, arguments.bad_version, verdict).await?;
     if arguments.web {
-        wait_for_enter("continue with the checks; the page ends with the demo").await;
+        wait_for_enter("continue with the checks; the web UI ends with the demo").await;
     }
     print_line("3. checking what came of it, without asking Grayfin where it can be done …");
     if arguments.bad_version {

@@ -61,7 +61,7 @@ impl Results {
         let on_other_commits = passes.iter().filter(|it| it.commit != self.commit).count();
         (!passes.is_empty()).then(|| {
             format!(
-                "{} passed earlier, {on_other_commits} of them on other commits; remove `{}` to run them again",
+                "{} passed at its last check, {on_other_commits} of them on other commits; remove `{}` to run them again",
                 passes.len(),
                 self.file.display()
             )
@@ -97,7 +97,10 @@ mod tests {
         let mut names = vec!["a", "b", "c", "d"];
         let line = load("new").unwrap().drop_passed(&mut names, |name| name).unwrap();
         assert_eq!(names, ["d", "a"]);
-        assert!(line.starts_with("2 passed earlier, 1 of them on other commits"), "{line}");
+        assert!(
+            line.starts_with("2 passed at its last check, 1 of them on other commits"),
+            "{line}"
+        );
 
         fs::write(dir.path().join("results.json"), "{").unwrap();
         assert!(load("new").unwrap_err().to_string().contains("remove it"));

@@ -235,7 +235,7 @@ impl OfflineAssessment {
             notes,
         ));
         lines.extend(
-            self.config_dir.iter().map(|dir| Line::Plain(format!("Judged: the files in `{dir}`"))),
+            self.config_dir.iter().map(|dir| Line::Plain(format!("Checked: the files in `{dir}`"))),
         );
         lines.extend(self.not_judged.iter().map(|what| Line::Plain(format!("Not judged: {what}"))));
 
@@ -255,7 +255,7 @@ impl OfflineAssessment {
         } else if self.is_unknown {
             "Rolling upgrade: unknown, because not all of the configuration could be read"
         } else {
-            "Rolling upgrade: possible, by what was judged"
+            "Rolling upgrade: possible, by what was checked"
         };
         let needed =
             self.waivers.iter().map(|flag| format!("Consent: it needs `{flag}`") + effect(flag));

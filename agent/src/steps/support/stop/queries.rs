@@ -60,7 +60,8 @@ pub(in crate::steps) async fn wait_for_queries(
 
     if !initial.unread.is_empty() {
         let nodes = format_aliases(&initial.unread);
-        summaries.push(format!("the queries on {nodes} are not judged: their list cannot be read"));
+        summaries
+            .push(format!("the queries on {nodes} are not checked: their list cannot be read"));
     }
     Ok(StepSummary::from_iter(summaries).to_string())
 }

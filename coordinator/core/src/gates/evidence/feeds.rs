@@ -178,6 +178,9 @@ pub(crate) fn plan_note(input: &GateInput<'_>) -> Option<String> {
     let unjudged = unjudged.difference(&flowing).count();
     let flowing = flowing.len();
     (flowing > 0 || unjudged > 0).then(|| {
-        format!("feeds that flow, and are awaited after each host: {flowing}; idle or not judged: {unjudged}")
+        format!(
+            "busy subscriptions, which must get messages again after each host: {flowing}; \
+             idle or unreadable ones, which are not awaited: {unjudged}"
+        )
     })
 }

@@ -316,7 +316,7 @@ pub(crate) fn unjudged_note<'a>(
     }
     let nodes = Vec::from_iter(nodes).join(", ");
     (!nodes.is_empty()).then(|| {
-        format!("the subscriptions of `{nodes}` are not judged: their counters cannot be read")
+        format!("the subscriptions of `{nodes}` are not checked: their counters cannot be read")
     })
 }
 

@@ -60,7 +60,7 @@ impl From<Skipped> for GateResult {
 }
 
 pub(crate) fn not_judged(why: &str) -> String {
-    format!("not judged: {why}")
+    format!("not checked: {why}")
 }
 
 /// Fails if the canary is off, or may still drop its table.

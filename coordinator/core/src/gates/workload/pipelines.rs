@@ -185,8 +185,8 @@ fn unconfirmed_reason(input: &GateInput<'_>, id: &PipelineId) -> Reason {
 pub(crate) fn plan_notes(input: &GateInput<'_>, kind: Kind) -> Vec<Note> {
     if let Some(why) = kind.facts(input).and_then(Observed::why_unknown) {
         return vec![Note::skip(match kind {
-            Kind::Replication => format!("replication is not judged: {why}"),
-            Kind::Graphs => format!("stream graphs are not judged: {why}"),
+            Kind::Replication => format!("replication is not checked: {why}"),
+            Kind::Graphs => format!("stream graphs are not checked: {why}"),
         })];
     }
 

@@ -78,7 +78,7 @@ fn unjudged_note(input: &GateInput<'_>, hosts: &[HostId]) -> Option<String> {
         Vec::from_iter(workloads.flat_map(|it| &it.unread_jobs).map(NodeAlias::as_str)).join(", ");
     (!names.is_empty()).then(|| {
         format!(
-            "the scheduled jobs of `{names}` are not judged: the node is down, or their times \
+            "the scheduled jobs of `{names}` are not checked: the node is down, or their times \
              cannot be read"
         )
     })
@@ -231,7 +231,7 @@ fn cluster_jobs_note(input: &GateInput<'_>) -> Option<String> {
     let hosts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
     let mut versions = hosts.flat_map(|facts| &facts.nodes).filter_map(|node| node.version.known());
     versions.any(|version| version.numbers() >= CLUSTER_JOBS_SINCE).then(|| {
-        "cluster jobs (`scheduleClusterJob`, `submitClusterJob`) are not judged: DolphinDB moves \
+        "cluster jobs (`scheduleClusterJob`, `submitClusterJob`) are not checked: DolphinDB moves \
          one whose node stops to another node, so it may run twice. `getClusterScheduledJobs()` \
          shows when they are due"
             .to_owned()

@@ -77,7 +77,7 @@ impl HealthSite {
         let World { state, view, now_ms, id, model, .. } = &self.world;
         let impact = impact::for_rollout(state, view, &state.rollouts[id], *now_ms);
         let is_true = match truth.level {
-            "outage" => impact.urgent && impact.serves.contains("may not serve"),
+            "outage" => impact.urgent && impact.serves.contains("may be unavailable"),
             "unknown" => impact.urgent && impact.serves.contains("is not known"),
             "degraded" => impact.urgent || impact.urgency.contains("stop nothing else"),
             _ => !impact.urgent && impact.serves.contains("Every node is up"),

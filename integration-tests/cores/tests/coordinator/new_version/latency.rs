@@ -98,7 +98,7 @@ fn a_slowdown_that_the_old_nodes_share_is_load() {
     world.control(ControlAction::Resume);
     world.until_phase(1, HostPhase::Recovering);
     world.steps(15);
-    assert!(note(&world, "latency").unwrap().ends_with("not judged: no old node to compare with"));
+    assert!(note(&world, "latency").unwrap().ends_with("not checked: no old node to compare with"));
     world.finish(RolloutState::Succeeded);
 }
 
@@ -122,7 +122,7 @@ fn without_a_canary_the_table_says_that_nothing_is_judged() {
     assert_eq!(world.screen().comparison, None);
     world.finish(RolloutState::Succeeded);
     let notes = world.screen().comparison.unwrap().notes;
-    assert_eq!(notes, ["queries, writes and latency are not judged: the canary is off"]);
+    assert_eq!(notes, ["queries, writes and latency are not checked: the canary is off"]);
 }
 
 /// One minute of probes after a host, with jitter of a factor of three, spikes in one probe of fifty, a cold start of

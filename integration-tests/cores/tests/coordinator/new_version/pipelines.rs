@@ -112,7 +112,7 @@ fn an_unreadable_answer_an_older_host_agent_and_a_dropped_graph_block_nothing() 
         let mut world = broken_by(2, graph, None);
         world.pipelines = facts;
         world.until_phase(2, HostPhase::Recovering);
-        assert!(note(&world, "stream-graphs").unwrap().starts_with("not judged: "));
+        assert!(note(&world, "stream-graphs").unwrap().starts_with("not checked: "));
         world.finish(RolloutState::Succeeded);
     }
     broken_by(2, graph, Some(PipelineHealth::Retired)).finish(RolloutState::Succeeded);
@@ -196,9 +196,9 @@ fn a_pipeline_that_becomes_unreadable_is_named_to_the_end_and_does_not_pass() {
         let mut world = broken_by(number, &id, None);
         world.pipelines = PipelineFacts::default();
         world.finish(RolloutState::Succeeded);
-        assert!(world.screen().now.contains(&format!("no longer judged: `{check}`")));
+        assert!(world.screen().now.contains(&format!("no longer checked: `{check}`")));
         assert!(
-            world.state.notifications.pending.back().unwrap().text.contains("no longer judged")
+            world.state.notifications.pending.back().unwrap().text.contains("no longer checked")
         );
         let findings = world.bodies().filter_map(|body| match body {
             EventBody::Gates { findings, .. } => Some(findings),
@@ -214,7 +214,7 @@ fn a_pipeline_that_is_readable_again_is_no_longer_named() {
     let mut world = broken_by(2, &PipelineId::FromMaster, None);
     world.pipelines = PipelineFacts::default();
     world.until_phase(2, HostPhase::Done);
-    assert!(world.screen().now.contains("no longer judged"));
+    assert!(world.screen().now.contains("no longer checked"));
     show(&mut world, &PipelineId::FromMaster, Some(PipelineHealth::Healthy));
     world.finish(RolloutState::Succeeded);
     assert!(!world.screen().now.contains("judged"));

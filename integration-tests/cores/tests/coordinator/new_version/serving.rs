@@ -157,7 +157,7 @@ fn a_serving_check_that_cannot_be_judged_says_so_and_blocks_nothing() {
     ] {
         world.until_phase(2, HostPhase::Recovering);
         world.steps(15);
-        assert_eq!(note(&world, "serves"), Some(format!("not judged: {why}")));
+        assert_eq!(note(&world, "serves"), Some(format!("not checked: {why}")));
         world.finish(RolloutState::Succeeded);
     }
 }

@@ -98,7 +98,7 @@ fn a_host_agent_is_not_called_too_old_before_the_canary_has_written() {
     let comparison = world.screen().comparison.unwrap();
     assert!(comparison.rows[0].now.is_some());
     assert_eq!(comparison.notes, Vec::<String>::new());
-    let why = "not judged: the canary has written no row yet";
+    let why = "not checked: the canary has written no row yet";
     assert_eq!(note(&world, "accepts-writes").as_deref(), Some(why));
 }
 
@@ -118,7 +118,7 @@ fn a_host_agent_is_not_called_too_old_because_its_writer_does_not_run() {
         for writer in &mut world.state.rollouts.get_mut(&world.id).unwrap().canary.writers {
             writer.status = status.clone();
         }
-        let why = "not judged: no node was queried yet";
+        let why = "not checked: no node was queried yet";
         assert_eq!(note(&world, "accepts-writes").as_deref(), Some(why));
         assert_eq!(world.screen().comparison.unwrap().notes, Vec::<String>::new());
     }

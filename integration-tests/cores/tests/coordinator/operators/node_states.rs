@@ -35,7 +35,7 @@ fn assert_needs_nobody(world: &World) {
     assert!(screen.hosts.iter().all(|it| !it.step.contains("is down")), "{screen:#?}");
 
     let health = screen.health.as_ref().unwrap();
-    assert!(!health.text.contains("may not serve") && !world.impact().urgent, "{screen:#?}");
+    assert!(!health.text.contains("may be unavailable") && !world.impact().urgent, "{screen:#?}");
     for check in lists::describe_checks(&explanation.gates) {
         let is_automatic = check.responsible.is_none_or(|who| who == Responsible::Automatic);
         assert!(is_automatic && check.result != CheckResult::Block, "{check:?} in {screen:#?}");
@@ -66,7 +66,7 @@ fn writes_that_fail_during_a_stop_need_a_person_once_they_time_out() {
     assert_needs_nobody(&world);
 
     world.until("it is urgent", |world| world.impact().urgent);
-    assert!(world.screen().health.unwrap().text.contains("may not serve"));
+    assert!(world.screen().health.unwrap().text.contains("may be unavailable"));
     assert!(world.state.alarm_reasons(&cluster()).is_empty(), "the screen is ahead of the alarm");
 }
 

@@ -404,7 +404,7 @@ fn only_a_database_that_is_known_to_serve_can_wait_until_the_morning() {
     );
     for (outlook, words) in [
         (down(|alias| alias.starts_with("node")), "no node that is up has a current copy"),
-        (changed(&|facts| facts.leader_votes.clear()), "may not serve"),
+        (changed(&|facts| facts.leader_votes.clear()), "may be unavailable"),
         (judge(&world, &world.view, 3_600_000), "is not known"),
     ] {
         assert!(outlook.urgent && outlook.serves.contains(words), "{outlook:?}");

@@ -160,6 +160,9 @@ fn without_a_canary_no_probe_counts_as_passed_and_none_blocks() {
             for finding in stored["findings"].as_array_mut().unwrap() {
                 let finding = finding.as_object_mut().unwrap();
                 finding.remove("skipped");
+                if let Some(serde_json::Value::String(note)) = finding.get_mut("note") {
+                    *note = note.replace("not checked", "not judged");
+                }
                 if finding["gate"] == "canary" || finding["gate"] == "old-nodes-serve" {
                     finding.remove("note");
                 }

@@ -79,7 +79,11 @@ fn a_healthy_cluster_gets_no_scan_in_ten_minutes_of_rest() {
         assert_eq!(waiting.len(), 1, "{rest:?}: {waiting:#?}");
         let health = summarize(&world.state, &world.view, &cluster(), world.now_ms);
         assert_eq!(health.level, HealthLevel::Serves);
-        assert!(health.text.contains("Chunks are not checked"), "{}", health.text);
+        assert!(
+            health.text.contains("The replicas of the chunks are not scanned now"),
+            "{}",
+            health.text
+        );
 
         world.step_ms = STEP_MS;
         rest.end(&mut world);

@@ -94,7 +94,7 @@ async fn a_graph_needs_consent_for_its_state_and_must_run_again() {
             ensure!(
                 show(lab, &["plan", "--to", TARGET])
                     .await?
-                    .contains("not judged: whether a restart loses")
+                    .contains("not checked: whether a restart loses")
             );
             set_on_all(lab, Role::DataNode, Kind::StrangeAnswer, "none")?;
             set("running")?;
@@ -156,12 +156,12 @@ async fn orca_is_kept_on_and_graphs_are_judged_while_any_node_lists_them() {
         set("bars=running")?;
         lab.wait_state(&id, grayfin_types::rollout::RolloutState::Succeeded).await?;
         let output = show(lab, &["rollout", "status", &id]).await?;
-        ensure!(output.contains("no longer judged: `stream-graphs`"), "{output}");
+        ensure!(output.contains("no longer checked: `stream-graphs`"), "{output}");
         let log = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
-        ensure!(log.contains("`stream-graphs` is not judged"), "{log}");
+        ensure!(log.contains("`stream-graphs` is not checked"), "{log}");
         let file = lab.paths().root().join("report.html").display().to_string();
         show(lab, &["rollout", "report", &id, "--output", &file]).await?;
-        ensure!(std::fs::read_to_string(file)?.contains("no longer judged"));
+        ensure!(std::fs::read_to_string(file)?.contains("no longer checked"));
         Ok(())
     })
     .await;

@@ -74,7 +74,7 @@ async fn the_power_fails_in_a_pause() {
                 && !status.contains("passes")
                 && !status.contains("no host is down")
         );
-        ensure!(run(lab, &["hosts"], 0).await?.contains("may not serve"));
+        ensure!(run(lab, &["hosts"], 0).await?.contains("may be unavailable"));
         ensure!(run(lab, &["--lang", "zh", "rollout", "status"], 0).await?.contains("不足多数"));
 
         for host in [upgraded, next] {

@@ -57,7 +57,10 @@ async fn a_pause_scans_nothing_and_its_end_shows_a_lost_copy() {
         let scans = runs_while_watched(lab, Role::Controller, SCAN).await?;
         ensure!(scans == 0, "{scans} scans");
         let screen = run(lab, &["rollout", "status"], 0).await?;
-        ensure!(screen.contains("Chunks are not checked") && !screen.contains("GF02"));
+        ensure!(
+            screen.contains("The replicas of the chunks are not scanned now")
+                && !screen.contains("GF02")
+        );
 
         lab.steer("resume", &id).await?;
         let status = lab

@@ -140,7 +140,7 @@ async fn roll_back(lab: &Lab, id: &str) -> anyhow::Result<()> {
 
     // One host is back. The others still refuse writes.
     let screen = run(lab, &["rollout", "status"], 0).await?;
-    ensure!(screen.contains("may not serve") && !screen.contains("can wait"));
+    ensure!(screen.contains("may be unavailable") && !screen.contains("can wait"));
     let command = screen.split('`').find_map(|it| it.strip_prefix("grayfin rollout rollback"));
     let command = format!("rollout rollback{} --confirm trade", command.context("the command")?);
     let command = command.replace("REASON", "refused-writes").replace("REFERENCE", "T-1");
@@ -150,7 +150,7 @@ async fn roll_back(lab: &Lab, id: &str) -> anyhow::Result<()> {
     let status: RolloutStatus = lab.cli_json(&["rollout", "status", "--json"]).await?;
     let rollback = status.id.as_str();
     lab.wait_state(rollback, RolloutState::Paused).await?;
-    ensure!(run(lab, &["rollout", "status"], 0).await?.contains("may not serve"));
+    ensure!(run(lab, &["rollout", "status"], 0).await?.contains("may be unavailable"));
     lab.steer("resume", rollback).await?;
     lab.wait_state(rollback, RolloutState::Succeeded).await.map(drop)
 }
