@@ -124,7 +124,7 @@ impl WebListener {
 
 fn reload_certificate(files: &TlsFiles, server: &server::TlsServer) {
     if let Err(error) = files.check_pair().and_then(|()| server.reload()) {
-        tracing::warn!(error = error_chain(&error), "the page keeps the certificate that it had");
+        tracing::warn!(error = error_chain(&error), "the web UI keeps the certificate that it had");
     }
 }
 
@@ -262,7 +262,7 @@ impl Web for WebService {
         let name = auth::require_viewer(&request)?;
         let Some((logins, web)) = self.0.logins.as_ref().zip(self.0.ctx.config.web.as_ref()) else {
             let why = format!(
-                "coordinator {} has no page: its coordinator.toml has no `[web]`. `grayfin help \
+                "coordinator {} has no web UI: its coordinator.toml has no `[web]`. `grayfin help \
                  web.md` says what to write",
                 self.0.ctx.store.id()
             );
@@ -280,7 +280,7 @@ impl Web for WebService {
         tracing::info!(
             by = principal.name,
             certificate = principal.serial,
-            "a link to the page was made"
+            "a link to the web UI was made"
         );
         let url = format!("{}/login/{}", web.url, logins.issue_link(principal, system_ms()));
         Ok(Response::new(WebLink { url, valid_ms: LINK_MS }))

@@ -217,7 +217,7 @@ fn a_pipeline_that_is_readable_again_is_no_longer_named() {
     assert!(world.screen().now.contains("no longer checked"));
     show(&mut world, &PipelineId::FromMaster, Some(PipelineHealth::Healthy));
     world.finish(RolloutState::Succeeded);
-    assert!(!world.screen().now.contains("judged"));
+    assert!(!world.screen().now.contains("not checked"));
 }
 
 #[test]
