@@ -19,9 +19,6 @@ use crate::{repairs::goals::ensure_healthy, rollouts::long_running_site::add_pac
 const BAD: &str = "3.00.5";
 
 static ANSWER: LazyLock<Regex> = LazyLock::new(|| regex("‹(.*?)›"));
-/// The digests of the objects in memory, whose names include the lab's addresses.
-static CONSENT: LazyLock<Regex> =
-    LazyLock::new(|| regex("--expect-back [0-9a-f]{8} --accept-loss rows/[0-9a-f]{8}"));
 static ESCAPE: LazyLock<Regex> = LazyLock::new(|| regex(r"\x1b\[[0-9;?]*[a-zA-Z]|\r"));
 
 /// A version, which must match; or an id or a number with its unit, which differ between runs.
@@ -68,10 +65,8 @@ async fn replay(page: &str, language: &str) {
         add_packages(lab, [TO, BAD]).await?;
 
         let mut mismatches = Vec::new();
-        let mut printed_consent = String::new();
         for block in text.split("```\n").filter_map(|it| it.strip_prefix("$ grayfin ")) {
             let (command, excerpt) = block.split_once('\n').context("a command has a line")?;
-            let command = CONSENT.replace(command, &printed_consent);
             let arguments: Vec<_> =
                 ["--lang", language].into_iter().chain(command.split(' ')).collect();
             let answers: String =
@@ -80,9 +75,6 @@ async fn replay(page: &str, language: &str) {
             let screen = ESCAPE.replace_all(&output.out, "");
             suite::print_line(&format!("$ grayfin {command}\n{screen}"));
             mismatches.extend(first_mismatch(excerpt, &screen));
-            if let Some(consent) = CONSENT.find(&screen) {
-                consent.as_str().clone_into(&mut printed_consent);
-            }
         }
         ensure!(mismatches.is_empty(), "{page} is out of date:\n{}", mismatches.join("\n…\n"));
         ensure_healthy(lab, TO).await
