@@ -283,3 +283,19 @@ fn checks_that_say_the_same_say_it_once() {
     assert_screen("plans-repeated_reasons", &text);
     assert_eq!(text.matches("start it").count(), 1, "{text}");
 }
+
+#[test]
+fn checks_that_only_lack_facts_share_a_line_if_their_cause_is_known() {
+    let unknown = || vec![Reason::new(Code::FactUnknown, "db1", "it cannot be read", "wait")];
+    let mut findings = Vec::from_iter(
+        ["quorum", "chunks-settled"]
+            .map(|it| finding(it, CheckDecision::Wait { reasons: unknown() })),
+    );
+    assert!(preflight_of(findings.clone()).contains("chunks-settled"));
+
+    let reasons = vec![Reason::new(Code::CredentialsRefused, "db1", "login refused", "set it")];
+    findings.push(finding("credentials", CheckDecision::Block { reasons }));
+    let text = preflight_of(findings);
+    assert!(text.contains("checks that only wait for `credentials`: 2"), "{text}");
+    assert!(text.contains("login refused") && !text.contains("chunks-settled"), "{text}");
+}

@@ -237,7 +237,8 @@ impl OfflineAssessment {
         lines.extend(
             self.config_dir.iter().map(|dir| Line::Plain(format!("Checked: the files in `{dir}`"))),
         );
-        lines.extend(self.not_judged.iter().map(|what| Line::Plain(format!("Not checked: {what}"))));
+        lines
+            .extend(self.not_judged.iter().map(|what| Line::Plain(format!("Not checked: {what}"))));
 
         lines.push(Line::Blank);
         lines.extend(self.answers().into_iter().map(Line::Plain));

@@ -1,5 +1,5 @@
 //! The main job, by the README's own lines: from the tarball to a cluster on the new version, while the official Python
-//! client writes. The servers are new, DolphinDB runs in units in `/etc/systemd/system`, and `systemctl` answers as on
+//! client writes. The site is lived-in and new to Grayfin, DolphinDB runs in units in `/etc/systemd/system`, and `systemctl` answers as on
 //! CentOS 7.9. The zip is laid out like the vendor's.
 //!
 //! `GRAYFIN_TARBALL` names the tarball; without it one is packed from this workspace's programs.
@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use lab_harness::ddb::{PASSWORD, USER};
-use lab_harness::lab::long_running_site::{FROM, TO};
+use lab_harness::lab::long_running_site::{self, EDITED_MODULE, FROM, TO};
 use lab_harness::suite::{self, print_line};
 use lab_harness::{Lab, Options, Target};
 use standin::config::Role;
 use standin::package::{BESIDE_SERVER, Release};
 
 use crate::clients::official_client::{Client, python};
-use crate::installation::first_hour::{nodes, put, token, works};
+use crate::installation::first_hour::{nodes, put, works};
 use crate::installation::package::packed;
 
 const README: &str = include_str!("../../../../../README.md");
@@ -31,16 +31,69 @@ const UNITS: [(&str, &str); 2] =
 const LINE_LIMIT: Duration = Duration::from_mins(15);
 /// Rows before the first line is typed, and after the last.
 const ROWS: u32 = 10;
+const COLUMNS: usize = 80;
+/// What a first upgrade may cost, from `setup` to "done".
+const COMMANDS_MAX: usize = 10;
+const LINES_MAX: usize = 150;
 
-/// The lines behind `deploy/package`, as root types them at this site.
-fn readme_lines(address: &str, folder: &str) -> Vec<String> {
-    let code = README.lines().skip_while(|line| !line.starts_with("deploy/package")).skip(1);
-    let code = code.take_while(|line| !line.starts_with("```"));
+/// The commands behind `deploy/package` in "Install" and "Upgrade", as root types them at this site.
+fn readme_lines(substitutions: &[(&str, &str)]) -> Vec<String> {
+    let blocks = README.split("```\n").skip_while(|it| !it.starts_with("deploy/package"));
+    let code = blocks.step_by(2).take(2).flat_map(str::lines).skip(1);
     let typed = code.map(|line| line.split("  #").next().unwrap_or_default().trim());
-    let own = [("sudo ", ""), ("db1:7430", address), ("3.00.4.3", TO), ("DIR", folder)];
-    let here =
-        |line: &str| own.iter().fold(line.to_owned(), |line, (from, to)| line.replace(from, to));
-    typed.map(here).collect()
+    let substitute = |line: &str| {
+        substitutions.iter().fold(line.to_owned(), |line, (from, to)| line.replace(from, to))
+    };
+    typed.map(substitute).collect()
+}
+
+/// A terminal of 80x24, which counts what is typed and what is to be read.
+struct Terminal<'a> {
+    lab: &'a Lab,
+    command_count: usize,
+    line_count: usize,
+}
+
+impl Terminal<'_> {
+    /// Returns all that the command has printed. It must succeed, and ask every question.
+    async fn run(
+        &mut self,
+        host: u8,
+        line: &str,
+        answers: &[(&str, &str)],
+    ) -> anyhow::Result<String> {
+        let sized = format!("stty cols {COLUMNS} rows 24; NO_COLOR=1 TERM=xterm {line}");
+        let screen =
+            self.lab.run_interactive(self.lab.host(host)?, &sized, answers, LINE_LIMIT).await?;
+
+        // The live view and progress bars erase each line before they draw it.
+        let lasting = screen.lines().filter_map(|it| match it.rsplit_once("\x1b[2K") {
+            Some((_, rest)) => (!line.ends_with("--watch")).then_some(rest),
+            None => Some(it.trim_start_matches("\x1b[0J")),
+        });
+        let lasting = Vec::from_iter(lasting);
+        let rows = |it: &&str| it.chars().count().div_ceil(COLUMNS).max(1);
+        let row_count: usize = lasting.iter().map(rows).sum();
+        print_line(&format!("$ {line}    # {row_count} lines\n{}", lasting.join("\n")));
+        self.command_count += 1;
+        self.line_count += row_count;
+        Ok(screen)
+    }
+}
+
+fn join_tokens(screen: &str) -> Vec<&str> {
+    let tokens = screen.split_once("join token").map(|(_, rest)| rest.split_whitespace());
+    tokens.into_iter().flatten().filter(|word| word.len() > 30).collect()
+}
+
+/// Fails unless the words stand before the question.
+fn ensure_shown(screen: &str, question: &str, expected: &[&str]) -> anyhow::Result<()> {
+    let (above, _) = screen.split_once(question).context("it is asked")?;
+    let above = Vec::from_iter(above.split_whitespace()).join(" ");
+    for words in expected {
+        ensure!(above.contains(words), "no `{words}` before `{question}`: {above}");
+    }
+    Ok(())
 }
 
 /// Starts the nodes of a host again, in enabled units that the site wrote itself.
@@ -86,44 +139,64 @@ async fn ensure_units_are_back(lab: &Lab, number: u8) -> anyhow::Result<()> {
 
 /// Types the README's lines, each once, and answers what they ask.
 async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
-    let desk = lab.host(1)?;
-    let address = format!("{}:7430", desk.address);
+    const REASON: &str = "Type a reason";
+    const CONTINUE: &str = "Continue with the next host?";
+
+    let address = format!("{}:7430", lab.host(1)?.address);
     let name = tarball.file_name().and_then(|name| name.to_str()).context("it has a name")?;
-    let lines = readme_lines(&address, name.trim_end_matches(".tar.gz"));
-    let [install, setup, join, add, preflight] = lines.as_slice() else {
-        bail!("the README has five lines behind `deploy/package`: {lines:?}");
+    let lines = readme_lines(&[
+        ("sudo ", ""),
+        ("db1:7430", &address),
+        ("db2", &lab.host(2)?.name),
+        ("db3", &lab.host(3)?.name),
+        ("3.00.4.3", TO),
+        ("DIR", name.trim_end_matches(".tar.gz")),
+    ]);
+    let [install, setup, token, join, doctor, add, restart, start] = lines.as_slice() else {
+        bail!("the README has eight commands behind `deploy/package`: {lines:?}");
     };
     for number in HOSTS {
         works(lab, number, &format!("tar xzf {}", tarball.display()), "").await?;
         lab.run_interactive(lab.host(number)?, install, &[], LINE_LIMIT).await?;
     }
-    lab.run_interactive(desk, setup, &[("Which address", address.as_str())], LINE_LIMIT).await?;
-    for number in HOSTS {
-        let token = token(lab, number).await?;
-        let mut answers = vec![("Join token", token.as_str())];
-        answers.extend((number == 1).then_some(("What do you call this cluster", "trade")));
-        answers.extend([("Account for `trade`", USER), ("password", PASSWORD)]);
-        lab.run_interactive(lab.host(number)?, join, &answers, LINE_LIMIT).await?;
-    }
-
     for version in [FROM, TO] {
         let name = Release::find(version).context("the version is modelled")?.zip_name();
-        let zip = lab.paths().packages(&desk.name).join(&name);
+        let zip = long_running_site::downloads(lab).join(&name);
         put(lab, 1, &name, &fs::read(&zip)?)?;
         let archive = zip::ZipArchive::new(fs::File::open(zip)?)?;
         ensure!(BESIDE_SERVER.iter().all(|name| archive.index_for_name(name).is_some()));
     }
-    lab.run_interactive(desk, add, &[], LINE_LIMIT).await?;
 
-    // Preflight misses the waiver, and ends with the command that gives it.
-    let refused = format!("NO_COLOR=1 {preflight}; test $? = 1");
-    let screen = lab.run_interactive(desk, &refused, &[], LINE_LIMIT).await?;
-    let start = screen.trim_end().lines().last().unwrap_or_default().trim();
-    ensure!(start.starts_with("grayfin rollout start"), "{screen}");
+    let mut terminal = Terminal { lab, command_count: 0, line_count: 0 };
+    let first = terminal.run(1, setup, &[("Which address", address.as_str())]).await?;
+    let others = terminal.run(1, token, &[]).await?;
+    let tokens = [join_tokens(&first), join_tokens(&others)].concat();
+    ensure!(tokens.len() == HOSTS.len(), "{first}{others}");
+    for (number, token) in HOSTS.into_iter().zip(tokens) {
+        let mut answers = vec![("Join token", token)];
+        answers.extend((number == 1).then_some(("What do you call this cluster", "trade")));
+        answers.extend([("Account for `trade`", USER), ("password", PASSWORD)]);
+        terminal.run(number, join, &answers).await?;
+    }
+    terminal.run(1, doctor, &[]).await?;
+    terminal.run(1, add, &[]).await?;
 
-    let answers = [("Type the real value", "tested on staging"), ("[y/N]", "y")];
-    let screen = lab.run_interactive(desk, start, &answers, LINE_LIMIT).await?;
+    let losses = ["objects exist only in memory", "are lost unless your scripts"];
+    let screen = terminal.run(1, restart, &[(REASON, "rehearsal"), (CONTINUE, "y")]).await?;
+    ensure_shown(&screen, REASON, &losses)?;
+
+    let answers = [("`replace` for", "keep"), (REASON, "tested on staging"), (CONTINUE, "y")];
+    let screen = terminal.run(1, start, &answers).await?;
+    let risks = ["does not promise", EDITED_MODULE.0, "nodes may not start"];
+    ensure_shown(&screen, "`replace` for", &[&losses[..], &risks].concat())?;
+    ensure_shown(&screen, CONTINUE, &["BEFORE", "NOW"])?;
+    let pause = screen.split(CONTINUE).next().and_then(|it| it.rsplit("\x1b[0J").nth(1));
+    print_line(&pause.unwrap_or_default().replace('\x1b', "^"));
     ensure!(screen.contains(&format!("trade to {TO}: done")), "{screen}");
+
+    let Terminal { command_count, line_count, .. } = terminal;
+    print_line(&format!("{command_count} commands, {line_count} lines"));
+    ensure!(command_count <= COMMANDS_MAX && line_count <= LINES_MAX);
     Ok(())
 }
 
@@ -133,7 +206,12 @@ async fn the_readme_commands_upgrade_on_centos_7_while_the_official_client_write
     let Some(python) = python() else { return };
     let (_folder, tarball) = packed().expect("a tarball can be made");
     let tarball = tarball.canonicalize().expect("the tarball is there");
-    let options = Options { no_grayfin: true, version: FROM.to_owned(), ..Options::default() };
+    let options = Options {
+        no_grayfin: true,
+        lived_in: true,
+        version: FROM.to_owned(),
+        ..Options::default()
+    };
     suite::in_lab(&options, async |lab| {
         let in_service = fs::read_to_string("/proc/self/cgroup")?.contains(".service");
         let why = "the test runs in a service, which host agents would take for the nodes' unit";

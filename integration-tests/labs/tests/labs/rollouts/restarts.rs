@@ -9,6 +9,7 @@ use grayfin_types::rollout::RolloutState;
 use lab_harness::suite::{self, CANARY, FROM, TO, combined_output, print_line};
 use lab_harness::{Lab, Options, wait};
 use standin::{config::Role, faults::Kind, quirks::Quirk};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{
     clients::official_client::{Client, python},
@@ -45,6 +46,33 @@ pub(crate) async fn save_live(lab: &Lab, line: &str) -> anyhow::Result<()> {
     .await
 }
 
+/// At the question of a planned pause, neither a `y` typed ahead nor an empty line is a yes.
+async fn ensure_only_a_yes_resumes(lab: &Lab, id: &str) -> anyhow::Result<()> {
+    let mut watch = lab.spawn_at_terminal(&["rollout", "watch", id])?;
+    let mut keyboard = watch.stdin.take().context("its input")?;
+    let mut terminal = watch.stdout.take().context("its output")?;
+    keyboard.write_all(b"y\n").await?;
+
+    let mut screen = Vec::new();
+    let conversation = async {
+        for (answered, answer) in ["\n", "n\n"].into_iter().enumerate() {
+            while String::from_utf8_lossy(&screen).matches("[y/n]").count() <= answered {
+                ensure!(terminal.read_buf(&mut screen).await? > 0, "nobody is asked");
+            }
+            keyboard.write_all(answer.as_bytes()).await?;
+        }
+        terminal.read_to_end(&mut screen).await?;
+        anyhow::Ok(())
+    };
+    wait::within("the question", suite::NOTICE_LIMIT, conversation).await??;
+
+    let screen = String::from_utf8_lossy(&screen);
+    print_line(&screen);
+    ensure!(screen.contains(&format!("`grayfin rollout resume {id} --watch`")));
+    ensure!(lab.rollout_status(id).await?.state == RolloutState::Paused);
+    Ok(())
+}
+
 pub(crate) async fn show(lab: &Lab, arguments: &[&str]) -> anyhow::Result<String> {
     print_line(&combined_output(&lab.cli(&[arguments, &["--lang", "zh"]].concat()).await?));
     let shown = combined_output(&lab.cli(arguments).await?);
@@ -66,12 +94,14 @@ async fn every_node_gets_a_changed_setting_while_the_official_client_writes() {
         }
         save_live(lab, "webWorkerNum=777").await?;
         save_live(lab, "s3SecretAccessKey=hush").await?;
+        let file = controller_cfg(lab, 1)?.with_file_name("cluster.cfg");
+        fs::write(&file, fs::read_to_string(&file)? + "\nmaxBatchJobWorker=7\n")?;
         let plan = show(lab, &["plan", "--restart"]).await?;
         for words in [
             "«777» (controller.cfg)",
             "«777» (the live cluster.cfg)",
             "cannot be compared",
-            "no effect",
+            "`maxBatchJobWorker` in the file cluster.cfg has no effect",
         ] {
             ensure!(plan.contains(words) && !plan.contains("hush"), "{words}: {plan}");
         }
@@ -143,6 +173,7 @@ async fn a_changed_directory_is_refused_by_the_plan_and_again_before_the_stop() 
 
         let id = lab.start_restart(&[&CANARY[..], &["--pause-after", "first"]].concat()).await?;
         lab.wait_state(&id, RolloutState::Paused).await?;
+        ensure_only_a_yes_resumes(lab, &id).await?;
         configure(lab, second, "dfsMetaDir=/elsewhere")?;
         let observer = lab.observer()?;
         lab.steer("resume", &id).await?;
