@@ -174,7 +174,10 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
     ensure!(tokens.len() == HOSTS.len(), "{first}{others}");
     for (number, token) in HOSTS.into_iter().zip(tokens) {
         let mut answers = vec![("Join token", token)];
-        answers.extend((number == 1).then_some(("What do you call this cluster", "trade")));
+        if number == 1 {
+            answers
+                .extend([("call this cluster", "trade"), ("call this host", &lab.host(1)?.name)]);
+        }
         answers.extend([("Account for `trade`", USER), ("password", PASSWORD)]);
         terminal.run(number, join, &answers).await?;
     }
