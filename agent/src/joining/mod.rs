@@ -130,6 +130,8 @@ struct JoinPlan {
     /// The text of the configuration.
     text: String,
     installations: Vec<SelectedInstallation>,
+    /// The clusters that the coordinators knew before.
+    known_clusters: Vec<KnownCluster>,
 }
 
 /// Joins, or reports the status of a host that has already joined.
@@ -190,10 +192,6 @@ fn ask_for_join_plan(
 ) -> Result<JoinPlan, CliError> {
     // Check the token first, so that nobody answers the following prompts in vain.
     let token_info = client.check_token_and_wait(args.host.as_ref(), prompter)?;
-    if args.host.is_none() && !token_info.host.is_empty() {
-        prompter
-            .print(&format!("This host will be called `{}`, as its token says.", token_info.host));
-    }
 
     let server_dirs = args.server_dir.as_slice();
     let discovered = discovery::discover(&Machine::local(), server_dirs);
@@ -213,7 +211,8 @@ fn ask_for_join_plan(
     client.check_cluster_names(&host, &clusters, &addresses, args.same_cluster, prompter)?;
 
     let coordinators = files::merge_coordinators(client.first, &token_info.coordinators);
-    build_join_plan(args, dirs, &host, &coordinators, installations)
+    let plan = build_join_plan(args, dirs, &host, &coordinators, installations)?;
+    Ok(JoinPlan { known_clusters: token_info.clusters, ..plan })
 }
 
 /// Sets up credentials and directories, trades the token for a certificate, and stores that with
@@ -232,6 +231,7 @@ fn register(
     prompts::set_up_credentials(
         &plan.settings,
         &args.credentials,
+        &plan.known_clusters,
         client.runtime,
         &mut transaction,
         prompter,
@@ -348,7 +348,7 @@ fn build_join_plan(
     let text = files::render_config(dirs, host, coordinators, &installations, &storage);
     let settings = AgentConfig::parse(&dirs.config, &text);
     let settings = settings.map_err(|e| CliError::usage(Some(e.code()), error_chain(&e)))?;
-    Ok(JoinPlan { settings, text, installations })
+    Ok(JoinPlan { settings, text, installations, known_clusters: Vec::new() })
 }
 
 /// The addresses of this host's nodes, as in `cluster.nodes`.
@@ -576,7 +576,6 @@ fn print_summary(
         settings.host,
         clusters.join(", ")
     )?;
-    writeln!(out, "Its configuration is {}", settings.file.display())?;
     for installation in &settings.installations {
         writeln!(
             out,
@@ -614,11 +613,7 @@ fn print_summary(
     } else if !missing_hosts.is_empty() {
         print_join_instructions(out, settings, &missing_hosts, coordinator)?;
     } else if !plan.installations.is_empty() {
-        writeln!(
-            out,
-            "\nNext, where you use `grayfin`:\n\n    grayfin package add FILE\n    grayfin \
-             preflight --to VERSION"
-        )?;
+        writeln!(out, "Next, where you use `grayfin`:\n    grayfin package add FILE")?;
     }
     Ok(())
 }
@@ -638,18 +633,9 @@ fn print_join_instructions(
     let address = non_loopback.or_else(|| coordinators.first()).copied().unwrap_or_default();
     writeln!(
         out,
-        "\nNot joined yet: {}. Type there, each with a join token of its own (`grayfin token \
-             create`):\n\n    sudo grayfin-agent join {address}",
+        "Not joined yet: {}. Type there, with a new token:\n    sudo grayfin-agent join {address}",
         host_addresses.join(", ")
     )?;
-    if let [installation] = settings.installations.as_slice() {
-        writeln!(
-            out,
-            "\nIt asks for the database account. To type that only once, copy {} to these \
-                 servers, for root alone, and add `--credentials FILE`.",
-            installation.credentials_file.display()
-        )?;
-    }
     Ok(())
 }
 

@@ -18,7 +18,7 @@ use crate::{
     joining::{
         SelectedInstallation,
         cluster_names::shares_controller,
-        discovery::{DiscoveredInstallation, Discovery},
+        discovery::{DiscoveredInstallation, DiscoveredNode, Discovery},
         files::FileTransaction,
     },
     probe::AccountCheck,
@@ -323,14 +323,18 @@ fn describe_installation(installation: &DiscoveredInstallation) -> String {
         installation.server_dir.display(),
         installation.owner
     );
-    for node in &installation.running {
-        let role = node.role.map_or_else(|| "node".to_owned(), |role| role.to_string());
-        let alias = node.alias.as_ref().map_or("(no alias)", |alias| alias.as_str());
-        let unit = if node.unit.is_empty() { String::new() } else { format!(", {}", node.unit) };
-        text.push_str(&format!("\n  {role} {alias}, process {}{unit}", node.pid));
-    }
+    let describe_node = |node: &DiscoveredNode| {
+        let name = match &node.alias {
+            Some(alias) => alias.to_string(),
+            None => format!("PID {}", node.pid),
+        };
+        if node.unit.is_empty() { name } else { format!("{name} ({})", node.unit) }
+    };
+    let nodes = Vec::from_iter(installation.running.iter().map(describe_node)).join(", ");
     if installation.running.is_empty() {
         text.push_str("\n  nothing runs");
+    } else {
+        text.push_str(&format!("\n  running nodes: {nodes}"));
     }
 
     let peers = installation.peer_addresses();
@@ -357,6 +361,7 @@ const USER: &str = "grayfin";
 pub(super) fn set_up_credentials(
     settings: &AgentConfig,
     file_args: &[PathBuf],
+    known_clusters: &[KnownCluster],
     runtime: &Runtime,
     transaction: &mut FileTransaction,
     prompter: &mut impl Prompter,
@@ -373,7 +378,15 @@ pub(super) fn set_up_credentials(
             transaction.write_secret(file, text)?;
         }
 
-        verify_or_prompt_credentials(settings, installation, runtime, transaction, prompter)?;
+        let is_first_host = !is_name_taken(installation.cluster.as_str(), known_clusters);
+        verify_or_prompt_credentials(
+            settings,
+            installation,
+            is_first_host,
+            runtime,
+            transaction,
+            prompter,
+        )?;
     }
     Ok(())
 }
@@ -382,12 +395,19 @@ pub(super) fn set_up_credentials(
 fn verify_or_prompt_credentials(
     settings: &AgentConfig,
     installation: &Arc<Installation>,
+    is_first_host: bool,
     runtime: &Runtime,
     transaction: &mut FileTransaction,
     prompter: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let file = &installation.credentials_file;
     if !file.exists() {
+        if is_first_host && prompter.is_interactive() {
+            prompter.print(&format!(
+                "Grayfin needs an administrator's account in DolphinDB. To make one, run there:\n{}",
+                create_admin_statements(USER).trim_end()
+            ));
+        }
         prompt_credentials(installation, transaction, prompter)?;
     }
     for tries_left in (0..TRIES_MAX).rev() {
@@ -463,10 +483,6 @@ fn prompt_credentials(
         return Err(CliError::usage(Some(Code::CredentialsRefused), message));
     }
 
-    prompter.print(&format!(
-        "Grayfin needs an administrator's account in DolphinDB, best one of its own. {}",
-        create_user_instructions(&[])
-    ));
     let user = prompter.prompt(&format!("Account for `{cluster}`"), USER)?;
     let password = prompter.prompt_password("Its password (it is not shown): ")?;
 
@@ -533,9 +549,6 @@ fn evaluate_credentials(
                 notes.join("; ")
             ));
         } else {
-            prompter.print(&format!(
-                "The account of `{cluster}` works, and may do what Grayfin needs."
-            ));
             for note in notes {
                 prompter.print(&format!("Note: {note}"));
             }
@@ -633,7 +646,7 @@ pub(crate) mod tests {
         assert_eq!(chosen, [("/a/server".to_owned(), "trade".to_owned())]);
         let heard = prompter.heard.join("\n");
         assert!(heard.contains("Left out, for nothing runs there: /b/server"), "{heard}");
-        assert!(heard.contains("controller ctl1, process 7, ddb.service"), "{heard}");
+        assert!(heard.contains("running nodes: ctl1 (ddb.service)"), "{heard}");
         assert!(heard.contains("`no name` is not a valid cluster name"), "{heard}");
     }
 
@@ -799,7 +812,6 @@ pub(crate) mod tests {
         credentials.refresh();
         assert_eq!(credentials.load_error(), None);
         assert_eq!(credentials.users(), [USER, USER]);
-        assert!(prompter.heard.concat().contains("createUser(\"grayfin\", \"PASSWORD\", , true)"));
         drop(written);
         assert!(!one.credentials_file.exists(), "what nobody kept is gone");
         let refused = prompt_credentials(
@@ -830,7 +842,7 @@ pub(crate) mod tests {
         assert!(evaluate_credentials(&one, &tried(&[], &[]), &mut prompter).is_none());
         let unknown = problem(Code::FactUnknown, "hm");
         assert!(evaluate_credentials(&one, &tried(&["ctl1"], &[unknown]), &mut prompter).is_none());
-        assert!(prompter.heard[0].contains("works") && prompter.heard[1].contains("was not tried"));
+        assert!(prompter.heard[0].contains("was not tried"));
         let refused = problem(Code::CredentialsRefused, "wrong password");
         let failure =
             evaluate_credentials(&one, &tried(&["ctl1"], &[refused]), &mut prompter).unwrap();

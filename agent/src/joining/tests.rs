@@ -345,7 +345,7 @@ fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
     let storage = Storage::default();
     let text = render_config(&places, &host, &coordinators, &chosen, &storage);
     let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
-    let site = JoinPlan { settings, text, installations: chosen };
+    let site = JoinPlan { settings, text, installations: chosen, known_clusters: Vec::new() };
     let joined = |address: &str| KnownCluster {
         name: "trade".to_owned(),
         controllers: Vec::new(),
@@ -365,7 +365,6 @@ fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
     assert!(text.contains("grayfin-agent run --config"), "{text}");
     let both =
         KnownCluster { joined: vec!["10.0.0.2".to_owned(), "10.0.0.3".to_owned()], ..joined("") };
-    assert!(text.contains("secrets/credentials-trade.toml to these servers"), "{text}");
     let text = said(&[both], None);
-    assert!(!text.contains("Not joined yet") && text.contains("grayfin preflight"), "{text}");
+    assert!(!text.contains("Not joined yet") && text.contains("package add"), "{text}");
 }

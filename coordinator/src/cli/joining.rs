@@ -163,11 +163,9 @@ fn describe_tokens(tokens: &[(TokenResponse, String)], coordinator: bool) -> Str
     let until = format_date_time(first.until_ms, &TimeZone::system());
     let place = if coordinator { "the new coordinator's machine" } else { "the server" };
 
-    let mut text = format!(
-        "Type this on {place}, until {until}:\n\n    {}\n",
-        join_command(first, coordinator)
-    );
-    text.push_str("\nIt asks for a join token. Each token works once:\n\n");
+    let mut text =
+        format!("Type this on {place}, until {until}:\n    {}\n", join_command(first, coordinator));
+    text.push_str("It asks for a join token. Each token works once:\n");
     for (token, host) in tokens {
         let host = if host.is_empty() { String::new() } else { format!("{host}: ") };
         text.push_str(&format!("    {host}{}\n", token.token));

@@ -406,10 +406,10 @@ async fn issue_first_token(
     let grayfin = if UnixAccount::unwritable_home().is_some() { "sudo grayfin" } else { "grayfin" };
     output.print_json_or_text(&document, || {
         format!(
-            "The coordinator runs at {address}, and `{grayfin}` works for you: try `{grayfin} \
-                 hosts`.\n\nType this on each server with DolphinDB. It restarts nothing \
-                 there:\n\n    {command}\n\nIt asks for a join token. This one works once, within \
-                 an hour:\n\n    {}\n\n`{grayfin} token create` makes more.\n",
+            "The coordinator runs at {address}, and `{grayfin}` works for you.\n\
+             Type this on each server with DolphinDB. It restarts nothing there:\n    {command}\n\
+             It asks for a join token. This one works once, within an hour:\n    {}\n\
+             `{grayfin} token create` makes more.\n",
             token.token
         )
     })?;

@@ -219,6 +219,7 @@ async fn follow_the_first_page(lab: &Lab, tarball: &Path) -> anyhow::Result<()> 
             let named = said.contains(lab.host(other)?.address.as_str());
             ensure!(named || other <= number, "host {other} has not joined yet: {said}");
         }
+        ensure!(said.contains("createUser(") == (number == 1), "{said}");
         ensure!(said.contains("Not joined yet") == (number < 3), "{said}");
     }
 
