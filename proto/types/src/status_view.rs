@@ -386,6 +386,9 @@ pub struct Preflight {
     /// What the site's users will notice while a host is down, although every check passes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// Those of `notes` that name no risk, or only that of `start_loss`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routine_notes: Vec<String>,
     /// The value for `--expect-back`, if the rollout needs that consent or has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect_back: Option<String>,

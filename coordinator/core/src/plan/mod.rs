@@ -205,8 +205,10 @@ fn response_with_preflight(
 ) -> PlanResponse {
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let response = PlanResponse { plan, findings, ready, assessment, preflight: None };
+    let notes = notes::describe(input, response.plan.as_ref());
     let mut preflight = Preflight {
-        notes: notes::describe(input, response.plan.as_ref()),
+        notes: notes.all,
+        routine_notes: notes.routine,
         expect_back,
         accept_loss: row_loss::offer(input),
         scan_running_ms: input.awaited_scan_ms().filter(|_| !ready),

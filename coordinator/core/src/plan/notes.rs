@@ -37,8 +37,17 @@ const ZONES: &str = "while a host is down, a cluster with zones refuses dropData
 /// How many changed settings are listed; the rest are counted.
 const SETTINGS_MAX: usize = 30;
 
+pub(super) struct Notes {
+    pub(super) all: Vec<String>,
+    /// See `Preflight::routine_notes`.
+    pub(super) routine: Vec<String>,
+}
+
 /// Describes what changes and the impact on users, one sentence per item.
-pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String> {
+pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Notes {
+    let mut routine = Vec::new();
+    let mut mark_routine = |note: Option<String>| note.inspect(|it| routine.push(it.clone()));
+
     let failed_hosts = input.state.failed_hosts(input.cluster);
     let mut notes: Vec<String> = failed_hosts.map(crate::state::FailedHost::describe).collect();
     let hung = repair::hung_failed_nodes(input).into_iter();
@@ -61,11 +70,12 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
     notes.extend(setting_notes(input));
     if let Some(plan) = plan.filter(|it| it.kind().controls_nodes()) {
         notes.extend(licence::expiry_note(input));
-        notes.extend(row_loss::plan_notes(input));
+        notes.extend(row_loss::accepted_note(input));
+        notes.extend(mark_routine(row_loss::idle_note(input)));
         notes.extend(memory::short_jobs_note(input, plan));
-        notes.extend(memory::plan_note(input, plan));
+        notes.extend(mark_routine(memory::plan_note(input, plan)));
         notes.extend(scheduled_jobs::plan_notes(input, plan));
-        notes.extend(feeds::plan_note(input));
+        notes.extend(mark_routine(feeds::plan_note(input)));
         notes.extend(subscriptions::unjudged_note(input, input.hosts));
         for kind in [pipelines::Kind::Replication, pipelines::Kind::Graphs] {
             notes.extend(pipelines::plan_notes(input, kind).into_iter().map(|it| it.text));
@@ -80,7 +90,7 @@ pub(super) fn describe(input: &GateInput<'_>, plan: Option<&Plan>) -> Vec<String
         notes.extend(raft_progress_notes(facts));
     }
     notes.extend(plan.into_iter().flat_map(|plan| rollback::outlook(input, plan)));
-    notes
+    Notes { all: notes, routine }
 }
 
 pub(super) fn no_undo_note(plan: &Plan) -> Option<String> {

@@ -531,6 +531,7 @@ pub fn preflight_summary(response: &PlanResponse) -> Preflight {
         time: None,
         hosts: Vec::new(),
         notes: Vec::new(),
+        routine_notes: Vec::new(),
         expect_back: None,
         accept_loss: None,
         start_loss: None,

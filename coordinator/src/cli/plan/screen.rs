@@ -92,11 +92,17 @@ pub(super) fn draw_plan_response(response: &PlanResponse, verbose: bool, width: 
 
 /// Draws a plan that lacks only consents, with what each of them accepts.
 pub(super) fn draw_for_consent(plan: &Plan, response: &PlanResponse, width: usize) -> Text {
-    let preflight = status_view::preflight_result(response);
+    let mut preflight = status_view::preflight_result(response);
     let mut out = Text::default();
     draw_order(&mut out, plan, &preflight, PlanDetail::Brief, width);
-    draw_settings(&mut out, plan, &preflight, PlanDetail::Brief, width);
-    out.paragraph(Tone::Title, "fallback        ", plan.fallback(), width);
+
+    // A column for the labels would cost a fifth of each line.
+    preflight.notes.retain(|note| !preflight.routine_notes.contains(note));
+    let mut line = |label: &str, text: &str| {
+        out.paragraph(Tone::Plain, &format!("{label}: "), text, width);
+    };
+    list_settings(plan, &preflight, PlanDetail::Brief, &mut line);
+    line("fallback", plan.fallback());
 
     let (risks, mut others): (Vec<Check>, Vec<Check>) =
         preflight.checks.iter().cloned().partition(|it| it.result == CheckResult::Block);
@@ -131,7 +137,9 @@ fn draw_with_detail(response: &PlanResponse, detail: PlanDetail, width: usize) -
         if !is_brief {
             out.blank_line();
         }
-        draw_settings(&mut out, plan, &preflight, detail, width);
+        list_settings(plan, &preflight, detail, |label, text| {
+            out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
+        });
         if detail == PlanDetail::Verbose {
             for host in plan.hosts.iter().filter(|host| !host.already_done) {
                 out.blank_line();
@@ -321,17 +329,13 @@ fn draw_reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
     }
 }
 
-/// Draws the settings common to all hosts, and the notes. Defaults are omitted unless verbose.
-fn draw_settings(
-    out: &mut Text,
+/// Lists the settings common to all hosts, and the notes. Defaults are omitted unless verbose.
+fn list_settings(
     plan: &Plan,
     preflight: &Preflight,
     detail: PlanDetail,
-    width: usize,
+    mut line: impl FnMut(&str, &str),
 ) {
-    let mut line = |label: &str, text: &str| {
-        out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
-    };
     let is_blocked_by = |name: CheckName| {
         preflight
             .checks

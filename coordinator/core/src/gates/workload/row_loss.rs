@@ -80,28 +80,26 @@ fn covered<'a>(input: &GateInput<'a>, consent: &ObjectList) -> Vec<&'a MemoryObj
     objects(input).filter(is_covered).collect()
 }
 
-/// Says what the consent gives up. If the check passes without one, says when that will halt it.
-pub(crate) fn plan_notes(input: &GateInput<'_>) -> Vec<String> {
-    let mut notes = Vec::new();
-    let covered = consent(input).map(|it| covered(input, &it)).unwrap_or_default();
-    if covered.iter().any(|it| it.has_unpersisted_rows()) {
-        notes.push(format!("accepted loss: {loss}", loss = describe_row_loss(&covered)));
+/// Says what the consent gives up.
+pub(crate) fn accepted_note(input: &GateInput<'_>) -> Option<String> {
+    let covered = consent(input).map(|it| covered(input, &it))?;
+    let has_rows = covered.iter().any(|it| it.has_unpersisted_rows());
+    has_rows.then(|| format!("accepted loss: {loss}", loss = describe_row_loss(&covered)))
+}
+
+/// If the check passes without a consent, says when that will halt the rollout.
+pub(crate) fn idle_note(input: &GateInput<'_>) -> Option<String> {
+    let objects = unaccepted(input);
+    if objects.is_empty() || objects.iter().any(|it| it.has_unpersisted_rows()) {
+        return None;
     }
 
-    let unaccepted = unaccepted(input);
-    let (holding, empty): (Vec<_>, Vec<_>) =
-        unaccepted.into_iter().partition(|it| it.has_unpersisted_rows());
-    if holding.is_empty()
-        && !empty.is_empty()
-        && let Some(loss) = offer(input)
-    {
-        let count = pluralize(empty.len(), "object");
-        notes.push(format!(
-            "nothing persists the rows or messages of {count}, now empty or idle. If any arrive, \
-             the rollout halts before that host stops, unless it has `--accept-loss {loss}`"
-        ));
-    }
-    notes
+    let loss = offer(input)?;
+    let count = pluralize(objects.len(), "object");
+    Some(format!(
+        "nothing persists the rows or messages of {count}, now empty or idle. If any arrive, \
+         the rollout halts before that host stops, unless it has `--accept-loss {loss}`"
+    ))
 }
 
 /// The sentence above a printed command that accepts this loss.
