@@ -326,7 +326,7 @@ fn describe_installation(installation: &DiscoveredInstallation) -> String {
     let describe_node = |node: &DiscoveredNode| {
         let name = match &node.alias {
             Some(alias) => alias.to_string(),
-            None => format!("PID {}", node.pid),
+            None => format!("process {}", node.pid),
         };
         if node.unit.is_empty() { name } else { format!("{name} ({})", node.unit) }
     };

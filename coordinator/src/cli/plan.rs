@@ -180,7 +180,7 @@ async fn confirm_plan(
     }
 
     // A rollback has questions of its own.
-    let asks_consents = !preflight.missing_consents.is_empty() && request.rollback.is_none();
+    let asks_consents = !preflight.missing_consents.is_empty() && !request.kind().is_rollback();
     let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready || asks_consents) else {
         return Err(refusal(request, &answer));
     };

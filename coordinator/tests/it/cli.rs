@@ -102,7 +102,7 @@ fn a_whole_rollout_from_the_command_line() {
         let plan = ["plan", "trade", "--to", NEW, "--canary", "off"];
         let shown = grayfin(&lab, &plan).await.expect(0);
         assert!(shown.out.starts_with("trade to "), "{}", shown.out);
-        assert!(shown.out.contains("\nfallback        A host rolls back "), "{}", shown.out);
+        assert!(shown.out.contains("\nfallback        A failed step is undone "), "{}", shown.out);
         let answer: PlanResponse =
             grayfin(&lab, &[&plan[..], &["--json"]].concat()).await.expect(0).document();
         assert!(answer.ready);

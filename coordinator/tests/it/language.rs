@@ -87,7 +87,7 @@ fn a_page_is_in_chinese_for_whoever_asks_and_a_pipe_gets_english_whatever_the_lo
     assert!(
         help(&["--lang", "zh", "help", "GF0303"]).out.starts_with("GF0303：服务器的安装包目录")
     );
-    assert!(help(&["help", "halted", "--lang=zh"]).out.contains("处理方案"));
+    assert!(help(&["help", "halted", "--lang=zh"]).out.contains("修复故障服务器"));
     assert!(help(&["--lang", "zh", "--json", "help", "GF0303"]).out.is_ascii());
     let untranslated = help(&["--lang", "zh", "help", "architecture"]);
     assert!(

@@ -369,7 +369,7 @@ fn a_zip_is_judged_before_it_is_sent_and_added_under_the_vendors_name() {
             ("download\\server\\dolphindb.dos", INIT_SCRIPT.1),
         ]);
         let name = "DolphinDB_Linux64_V2.00.16.2 (1).ZIP";
-        let added = add(name, &repacked).await.expect(3);
+        let added = add(name, &repacked).await.expect(0);
         assert!(added.out.contains(FILE), "{}", added.out);
         grayfin(&lab, &["package", "remove", name]).await.expect(0);
         running.stop().await.unwrap();
