@@ -81,7 +81,7 @@ fn parse_ticks(text: &str) -> Option<u64> {
     Some(user + system)
 }
 
-fn memory(pid: i32) -> anyhow::Result<Memory> {
+pub(super) fn memory(pid: i32) -> anyhow::Result<Memory> {
     let path = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&path).with_context(|| format!("read `{path}`"))?;
     parse_memory(&text).with_context(|| format!("`{path}` does not say how much memory it has"))

@@ -12,17 +12,21 @@
 //!
 //! Load: what Grayfin asks of the database.
 //!
+//! Calls: commands, the web UI and the API, on a usual input and on one ten times as large.
+//!
 //! Scale: one coordinator with many host agents, chunk placements, watchers and clusters ([`scale`]).
 //!
 //! Each row is printed as soon as it is known, and all of them once more at the end, as they are in
 //! `docs/develop/benchmarks.md`. A part that fails is named, and the others are still measured.
 
+mod calls;
 mod downtime;
 mod files;
 mod footprint;
 pub mod group;
 mod idle;
 mod large_packages;
+mod large_site;
 mod load;
 mod manual;
 mod rollouts;
@@ -71,6 +75,10 @@ pub enum Part {
     Footprint,
     /// Requests and chunk scans that the database gets: some 11 minutes.
     Load,
+    /// What users call, with many files, past rollouts or objects: some 5 minutes.
+    LargeSite,
+    /// The same with many hosts: less than a minute.
+    LargeCluster,
     /// One coordinator with thousands of host agents: some 2 minutes.
     Hosts,
     /// A plan for a large cluster: less than a minute.
@@ -85,7 +93,7 @@ pub enum Part {
 
 impl Part {
     /// All of them, in the order in which they are measured.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::SmallFiles,
         Self::LargeFiles,
         Self::Down,
@@ -93,6 +101,8 @@ impl Part {
         Self::DownSmallPackage,
         Self::Footprint,
         Self::Load,
+        Self::LargeSite,
+        Self::LargeCluster,
         Self::Plans,
         Self::Watchers,
         Self::Hosts,
@@ -109,6 +119,8 @@ impl Part {
             Self::DownSmallPackage => "hosts that are down, with a small package",
             Self::Footprint => "what a host agent takes",
             Self::Load => "the load on the database",
+            Self::LargeSite => "calls on a large site",
+            Self::LargeCluster => "calls for a large cluster",
             Self::Hosts => "one coordinator with many host agents",
             Self::Plans => "plans for a large cluster",
             Self::Watchers => "events for many watchers",
@@ -158,6 +170,12 @@ pub struct Arguments {
     /// Seconds for which the database's load is counted in each situation.
     #[arg(long, default_value_t = 120)]
     pub load_seconds: u64,
+    /// Past rollouts of a large site.
+    #[arg(long, default_value_t = 100)]
+    pub past_rollouts: u64,
+    /// Objects in the memory of one of its nodes.
+    #[arg(long, default_value_t = 10_000)]
+    pub objects: u64,
     /// Directory with the `grayfin` and `grayfin-agent` that labs run, in the place of this build's.
     #[arg(long, value_name = "DIR")]
     pub programs: Option<PathBuf>,
@@ -183,6 +201,8 @@ impl Arguments {
             package_mib: 4,
             turns: 20,
             load_seconds: 6,
+            past_rollouts: 3,
+            objects: 100,
             programs: None,
             scale: scale::Arguments::short(),
         }
@@ -270,6 +290,7 @@ async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> 
         Part::Down => Box::pin(in_own_lab(arguments, folder, measure_downtime)).await,
         Part::Footprint => Box::pin(in_own_lab(arguments, folder, measure_footprint)).await,
         Part::Load => Box::pin(in_own_lab(arguments, folder, measure_load)).await,
+        Part::LargeSite => Box::pin(in_own_lab(arguments, folder, measure_calls)).await,
         Part::DownDocumented => {
             Box::pin(in_own_lab(&arguments.at_documented_times(), folder, measure_downtime)).await
         }
@@ -278,9 +299,12 @@ async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> 
                 Arguments { package_mib: SMALL_PACKAGE_MIB, ..arguments.at_documented_times() };
             Box::pin(in_own_lab(&small, folder, measure_downtime)).await
         }
-        Part::Hosts | Part::Plans | Part::Watchers | Part::FleetRollout | Part::Page => {
-            Box::pin(scale::measure(part, &arguments.scale, folder.path())).await
-        }
+        Part::LargeCluster
+        | Part::Hosts
+        | Part::Plans
+        | Part::Watchers
+        | Part::FleetRollout
+        | Part::Page => Box::pin(scale::measure(part, &arguments.scale, folder.path())).await,
     }
 }
 
@@ -345,6 +369,14 @@ pub async fn measure_load(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Ve
     Box::pin(load::measure(lab, arguments)).await
 }
 
+/// Times what users call, in a lab that was brought up with [`options`]. A node keeps many objects afterwards.
+///
+/// # Errors
+/// If a call gets no answer.
+pub async fn measure_calls(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
+    Box::pin(large_site::measure(lab, arguments)).await
+}
+
 /// Shipped limits; only what is waited for on purpose is 0.
 ///
 /// # Errors
@@ -367,6 +399,7 @@ pub fn options(arguments: &Arguments) -> anyhow::Result<Options> {
         time_scale: arguments.time_scale,
         look_interval_ms: arguments.look_interval_ms,
         policy_cfg: policy.to_vec(),
+        web: true,
         ..Options::default()
     })
 }

@@ -17,6 +17,7 @@ use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 
 use super::reference::{RECORDING_FILE, Recording};
+use crate::calls::Caller;
 use lab_harness::binaries::Binaries;
 use lab_harness::processes::ProcessId;
 use lab_harness::wait;
@@ -108,6 +109,15 @@ impl CoordinatorProcess {
     pub(super) fn operator(&self) -> anyhow::Result<OperatorClient<Channel>> {
         let client = OperatorClient::new(self.tls_files("operator").channel(&self.address)?);
         Ok(client.max_decoding_message_size(grayfin_proto::MESSAGE_MAX))
+    }
+
+    pub(super) fn caller(&self) -> anyhow::Result<Caller> {
+        Ok(Caller {
+            program: self.program.clone(),
+            address: self.address.clone(),
+            tls: self.tls_files("operator"),
+            coordinator: self.process()?,
+        })
     }
 
     /// The end of the coordinator's log.

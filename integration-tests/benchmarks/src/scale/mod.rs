@@ -10,6 +10,7 @@ mod coordinator;
 mod facts;
 mod fleet_rollout;
 mod hosts;
+mod large_cluster;
 mod page;
 mod plans;
 pub mod reference;
@@ -33,9 +34,10 @@ use lab_harness::demo::print_line;
 use lab_harness::suite::{TO, blocking_reasons};
 
 pub use self::hosts::LOST;
+pub(super) use self::page::log_in;
 
 /// For one event to reach everybody, or one plan to be made: far more than it takes.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// What is measured, and with how many of everything.
 #[derive(Debug, Clone, clap::Args)]
@@ -58,7 +60,10 @@ pub struct Arguments {
     /// Hosts of the cluster that a plan is made for.
     #[arg(long, default_value_t = 100)]
     pub planned: usize,
-    /// Different places of its chunks.
+    /// Hosts of the cluster that commands are timed for.
+    #[arg(long, default_value_t = 50)]
+    pub cluster_hosts: u64,
+    /// Different places of the planned cluster's chunks.
     #[arg(long, default_value_t = 80_000)]
     pub places: usize,
     /// Those who watch one rollout, or look at the page; a person can have 1,024 connections.
@@ -88,6 +93,7 @@ impl Arguments {
             release: false,
             hosts: 300,
             planned: 60,
+            cluster_hosts: 30,
             places: 30_000,
             watchers: 300,
             events: 10,
@@ -105,8 +111,8 @@ impl Arguments {
 }
 
 /// What needs one coordinator and nothing else.
-pub const PARTS: [Part; 5] =
-    [Part::Plans, Part::Watchers, Part::Hosts, Part::FleetRollout, Part::Page];
+pub const PARTS: [Part; 6] =
+    [Part::LargeCluster, Part::Plans, Part::Watchers, Part::Hosts, Part::FleetRollout, Part::Page];
 
 /// Measures and prints.
 ///
@@ -134,6 +140,7 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
 pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow::Result<Vec<Row>> {
     let seats = match part {
         Part::Hosts => arguments.hosts,
+        Part::LargeCluster => 2 * usize::try_from(arguments.cluster_hosts)?,
         Part::Plans => arguments.planned + plans::OTHERS,
         Part::Watchers => watchers::HOSTS,
         Part::FleetRollout | Part::Page => arguments.clusters * fleet_rollout::HOSTS,
@@ -143,6 +150,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         | Part::DownDocumented
         | Part::DownSmallPackage
         | Part::Footprint
+        | Part::LargeSite
         | Part::Load => {
             bail!("it needs no coordinator")
         }
@@ -150,6 +158,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
     let mut site = CoordinatorProcess::start(folder.to_owned(), seats).await?;
     let measured = match part {
         Part::Hosts => Box::pin(hosts::measure(arguments, &mut site)).await,
+        Part::LargeCluster => Box::pin(large_cluster::measure(arguments, &site)).await,
         Part::Plans => Box::pin(plans::measure(arguments, &site)).await,
         Part::Watchers => Box::pin(watchers::measure(arguments, &mut site)).await,
         Part::FleetRollout => Box::pin(fleet_rollout::measure(arguments, &site)).await,
@@ -160,6 +169,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         | Part::DownDocumented
         | Part::DownSmallPackage
         | Part::Footprint
+        | Part::LargeSite
         | Part::Load => Ok(Vec::new()),
     };
     measured.with_context(|| format!("the coordinator's log ends so:\n{}", site.log_tail()))

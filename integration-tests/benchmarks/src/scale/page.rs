@@ -9,6 +9,7 @@ use http_body_util::BodyExt;
 use hyper::{Request, header};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tonic::transport::Channel;
 
 use super::agents::Fleet;
 use super::coordinator::CoordinatorProcess;
@@ -55,8 +56,8 @@ pub(super) async fn measure(
 }
 
 /// Returns the page's address and a cookie.
-async fn log_in(site: &CoordinatorProcess) -> anyhow::Result<(String, String)> {
-    let mut web = WebClient::new(site.tls_files("operator").channel(&site.address)?);
+pub(crate) async fn log_in(operator: Channel) -> anyhow::Result<(String, String)> {
+    let mut web = WebClient::new(operator);
     let link = web.login(Empty {}).await?.into_inner().url;
     let answer = send(Request::post(&link).body(String::new())?).await?;
     let cookie = answer.headers().get(header::SET_COOKIE).context("a cookie")?.to_str()?;
@@ -72,7 +73,7 @@ async fn measure_viewers(
     viewers: usize,
     events: usize,
 ) -> anyhow::Result<(Samples, JoinSet<()>)> {
-    let (page, cookie) = log_in(site).await?;
+    let (page, cookie) = log_in(site.tls_files("operator").channel(&site.address)?).await?;
     let (seen, mut arrived) = mpsc::unbounded_channel::<Instant>();
     let mut viewing = JoinSet::new();
     for _ in 0..viewers {

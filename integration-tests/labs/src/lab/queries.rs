@@ -83,14 +83,18 @@ impl Lab {
         self.cli_json(&question.cli_args()).await
     }
 
-    /// An operator's connection to each coordinator, in the order of their numbers.
-    pub fn operators(&self) -> anyhow::Result<Vec<Operator>> {
+    pub fn operator_files(&self) -> TlsFiles {
         let pki = self.paths.pki();
-        let files = TlsFiles {
+        TlsFiles {
             ca: pki.join("ca.pem"),
             cert: pki.join("operator.pem"),
             key: pki.join("operator.key"),
-        };
+        }
+    }
+
+    /// An operator's connection to each coordinator, in the order of their numbers.
+    pub fn operators(&self) -> anyhow::Result<Vec<Operator>> {
+        let files = self.operator_files();
         let mut operators = Vec::new();
         for coordinator in &self.spec.topology.coordinators {
             let operator = OperatorClient::new(files.channel(&coordinator.address)?);

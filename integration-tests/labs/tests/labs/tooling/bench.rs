@@ -53,3 +53,14 @@ async fn the_benchmark_counts_scans_only_in_a_turn() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_benchmark_times_each_call_at_two_sizes() {
+    let arguments = Arguments::short();
+    let options = bench::options(&arguments).expect("there are enough releases");
+    in_lab(&options, async |lab| {
+        ensure_filled(&bench::measure_calls(lab, &arguments).await?, 3 * 19)
+    })
+    .await;
+}
