@@ -1,7 +1,7 @@
 //! Probes a host's disk space, packages, plugins and startup script.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -403,10 +403,20 @@ pub(crate) fn file_settings<'a>(
     cfg: &Properties,
     nodes: impl IntoIterator<Item = &'a NodeSpec>,
 ) -> SettingsFacts {
-    let pairs = cfg.pairs();
+    // A large cluster has lines for each node, which no other node needs to read.
+    let mut shared_lines = Vec::new();
+    let mut lines_by_node: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for line in cfg.pairs() {
+        match line.0.rsplit_once('.').filter(|(prefix, _)| !prefix.contains(['%', '?'])) {
+            Some((alias, _)) => lines_by_node.entry(alias.to_owned()).or_default().push(line),
+            None => shared_lines.push(line),
+        }
+    }
+
     let mut values = Vec::new();
     for spec in nodes {
-        let config = effective_settings(&pairs, spec.alias.as_str());
+        let own_lines = lines_by_node.get(spec.alias.as_str()).map_or(&[][..], Vec::as_slice);
+        let config = effective_settings(&[&shared_lines, own_lines].concat(), spec.alias.as_str());
         let value_of = |name: &str| Some(setting_value(spec, name, config.get(name)?, file));
         values.extend(setting_names().filter_map(value_of));
     }

@@ -32,6 +32,8 @@ struct NodeWithSettings<'a> {
     host: Option<&'a HostId>,
     spec: &'a NodeSpec,
     host_settings: &'a SettingsFacts,
+    /// This node's values among them.
+    values: Vec<&'a SettingValue>,
 }
 
 impl NodeWithSettings<'_> {
@@ -63,10 +65,16 @@ impl<'a> ClusterNodeSettings<'a> {
         specs: impl IntoIterator<Item = &'a NodeSpec>,
         host_settings: &'a SettingsFacts,
     ) {
+        let mut values_by_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for value in &host_settings.values {
+            values_by_node.entry(&value.node).or_default().push(value);
+        }
+
         self.nodes.extend(specs.into_iter().map(|spec| NodeWithSettings {
             host,
             spec,
             host_settings,
+            values: values_by_node.get(&spec.alias).cloned().unwrap_or_default(),
         }));
     }
 
@@ -97,12 +105,9 @@ impl<'a> ClusterNodeSettings<'a> {
     pub(super) fn stream_log_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let mut templates = BTreeSet::new();
-        for NodeWithSettings { spec, host_settings, .. } in &self.nodes {
+        for NodeWithSettings { spec, values, .. } in &self.nodes {
             let alias = &spec.alias;
-            let mut values = host_settings.values.iter();
-            if let Some(dir) =
-                values.find(|it| it.node == *alias && it.key == FORMER_STREAM_LOG_DIR)
-            {
+            if let Some(dir) = values.iter().find(|it| it.key == FORMER_STREAM_LOG_DIR) {
                 let line = format!("{STREAM_LOG_DIR}={}", dir.value);
                 templates.insert(line.replace(alias.as_str(), "<ALIAS>"));
                 lines.push(format!("{alias}.{line}"));
@@ -216,10 +221,7 @@ impl<'a> ClusterNodeSettings<'a> {
         if is_worker && let Some(live) = self.cluster.get(&(alias, key)) {
             return Some(*live);
         }
-        node.host_settings
-            .values
-            .iter()
-            .find(|setting| setting.node == *alias && setting.key == key)
+        node.values.iter().copied().find(|setting| setting.key == key)
     }
 
     fn evidence(&self, node: &NodeWithSettings<'a>, condition: &Condition) -> Evidence {
