@@ -122,7 +122,7 @@ pub(crate) fn draw_pause(status: &RolloutStatus, width: usize, rows: usize) -> T
 }
 
 /// A pause needs no explanation. That of a rollback says what to check.
-fn is_plain_pause(status: &RolloutStatus, wait: &Wait) -> bool {
+pub(crate) fn is_plain_pause(status: &RolloutStatus, wait: &Wait) -> bool {
     code_policy(wait.code).wait_class == WaitClass::Pause
         && status.state == RolloutState::Paused
         && !status.kind().is_rollback()

@@ -7,7 +7,11 @@ use grayfin_proto::{
     cli::{command_line, input::parse_yes_no},
     v1::{ControlAction, ControlRequest},
 };
-use grayfin_types::{rollout::RolloutStatus, status_view::HostGroup};
+use grayfin_types::{
+    health::HealthLevel,
+    rollout::RolloutStatus,
+    status_view::{HostGroup, Wait},
+};
 use tokio::time::sleep;
 
 use crate::cli::{
@@ -43,16 +47,22 @@ pub(super) async fn ask(
         }
     };
 
+    if !is_yes {
+        return Ok(false);
+    }
+
     // A resume would also end a halt that has come since the last poll.
-    if is_yes && is_same_pause(paused, &show::fetch_rollout(client, Some(&paused.id)).await?) {
+    if is_same_pause(paused, &show::fetch_rollout(client, Some(&paused.id)).await?) {
         let request = ControlRequest {
             request_id: new_request_id(),
             rollout: paused.id.to_string(),
             ..control_request(ControlAction::Resume, None)
         };
         request_control(client, &request).await?;
+    } else {
+        output.print_note("Your answer was not used: the situation has changed meanwhile.");
     }
-    Ok(is_yes)
+    Ok(true)
 }
 
 async fn read_answer() -> std::io::Result<bool> {
@@ -77,13 +87,20 @@ async fn until_changed(client: &Client, paused: &RolloutStatus) {
     }
 }
 
-/// A new wait or alarm makes it another one: the screen above the question must show it.
+/// A new wait or alarm makes it another one: the screen above the question must show it. One that
+/// ends does not.
 fn is_same_pause(paused: &RolloutStatus, current: &RolloutStatus) -> bool {
-    let key = |status: &RolloutStatus| {
-        let view = status_view::from_status(status);
-        let done_count = view.hosts.iter().filter(|it| it.group == HostGroup::Done).count();
-        let waits = Vec::from_iter(view.waits.iter().map(|it| it.code));
-        (status.planned_pause, done_count, waits, view.health.map(|it| it.level))
+    let [before, now] = [paused, current].map(status_view::from_status);
+    let [done_before, done_now] = [&before, &now]
+        .map(|view| view.hosts.iter().filter(|it| it.group == HostGroup::Done).count());
+    let [level_before, level_now] = [&before, &now].map(|view| Some(view.health.as_ref()?.level));
+    let was_shown = |wait: &Wait| {
+        status_view::is_plain_pause(current, wait)
+            || before.waits.iter().any(|it| it.code == wait.code)
     };
-    key(paused) == key(current)
+
+    current.planned_pause
+        && done_now == done_before
+        && now.waits.iter().all(was_shown)
+        && (level_now == level_before || level_now == Some(HealthLevel::Serves))
 }
