@@ -176,9 +176,6 @@ pub struct Arguments {
     /// Objects in the memory of one of its nodes.
     #[arg(long, default_value_t = 10_000)]
     pub objects: u64,
-    /// Directory with the `grayfin` and `grayfin-agent` that labs run, in the place of this build's.
-    #[arg(long, value_name = "DIR")]
-    pub programs: Option<PathBuf>,
     /// One coordinator with many hosts.
     #[command(flatten)]
     pub scale: scale::Arguments,
@@ -203,7 +200,6 @@ impl Arguments {
             load_seconds: 6,
             past_rollouts: 3,
             objects: 100,
-            programs: None,
             scale: scale::Arguments::short(),
         }
     }
@@ -234,9 +230,9 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     ensure_optimised(arguments.scale.release, "cargo bench-lab --release")?;
     print_line("The database is simulated, not a real DolphinDB server.");
     print_line(&format!("build profile: {}; {}", profile(), machine()));
-    if let Some(programs) = &arguments.programs {
+    if let Some(programs) = &arguments.scale.programs {
         print_line(&format!(
-            "labs run the programs in `{}`, whatever that profile is",
+            "the programs in `{}` are measured, whatever that profile is",
             programs.display()
         ));
     }
@@ -394,8 +390,8 @@ pub fn options(arguments: &Arguments) -> anyhow::Result<Options> {
     let parts = [Target::Coordinator(1), Target::Agent(1), Target::Agent(2), Target::Agent(3)];
     Ok(Options {
         version,
-        other: if arguments.programs.is_some() { parts.to_vec() } else { Vec::new() },
-        other_build: arguments.programs.as_deref().map(std::path::absolute).transpose()?,
+        other: if arguments.scale.programs.is_some() { parts.to_vec() } else { Vec::new() },
+        other_build: arguments.scale.programs.as_deref().map(std::path::absolute).transpose()?,
         time_scale: arguments.time_scale,
         look_interval_ms: arguments.look_interval_ms,
         policy_cfg: policy.to_vec(),

@@ -35,9 +35,12 @@ pub(super) struct CoordinatorProcess {
 
 impl CoordinatorProcess {
     /// Starts a coordinator that serves so many host agents; `folder` must exist.
-    pub(super) async fn start(folder: PathBuf, host_agents: usize) -> anyhow::Result<Self> {
+    pub(super) async fn start(
+        program: PathBuf,
+        folder: PathBuf,
+        host_agents: usize,
+    ) -> anyhow::Result<Self> {
         allow_connections(host_agents)?;
-        let program = tokio::task::spawn_blocking(Binaries::ensure).await??.grayfin();
         let (address, web) = free_addresses()?;
         let keys = folder.join("pki");
         certificates::create_ca(&keys)?;
@@ -81,7 +84,8 @@ impl CoordinatorProcess {
     ) -> anyhow::Result<()> {
         self.process.kill().await?;
         std::fs::write(self.folder.join(RECORDING_FILE), serde_json::to_vec(recording)?)?;
-        self.process = Command::new(self.program.with_file_name("bench"))
+        let binaries = tokio::task::spawn_blocking(Binaries::ensure).await??;
+        self.process = Command::new(binaries.grayfin().with_file_name("bench"))
             .arg("reference")
             .arg(&self.folder)
             .arg(&self.address)

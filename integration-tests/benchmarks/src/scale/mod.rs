@@ -51,6 +51,9 @@ pub struct Arguments {
     /// files go if not given, or `/var/tmp` if they go into memory.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
+    /// Directory with the `grayfin` and `grayfin-agent` to measure, in the place of this build's.
+    #[arg(long, value_name = "DIR")]
+    pub programs: Option<PathBuf>,
     /// Fails in a program that was built without it.
     #[arg(long, hide = true)]
     pub release: bool,
@@ -90,6 +93,7 @@ impl Arguments {
         Self {
             only: Vec::new(),
             dir: None,
+            programs: None,
             release: false,
             hosts: 300,
             planned: 60,
@@ -155,7 +159,11 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
             bail!("it needs no coordinator")
         }
     };
-    let mut site = CoordinatorProcess::start(folder.to_owned(), seats).await?;
+    let program = match &arguments.programs {
+        Some(dir) => std::path::absolute(dir.join("grayfin"))?,
+        None => tokio::task::spawn_blocking(Binaries::ensure).await??.grayfin(),
+    };
+    let mut site = CoordinatorProcess::start(program, folder.to_owned(), seats).await?;
     let measured = match part {
         Part::Hosts => Box::pin(hosts::measure(arguments, &mut site)).await,
         Part::LargeCluster => Box::pin(large_cluster::measure(arguments, &site)).await,
