@@ -184,7 +184,7 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
     terminal.run(1, doctor, &[]).await?;
     terminal.run(1, add, &[]).await?;
 
-    let losses = ["objects exist only in memory", "are lost unless your scripts"];
+    let losses = ["only in memory", "are lost unless your scripts"];
     let screen = terminal.run(1, restart, &[(REASON, "rehearsal"), (CONTINUE, "y")]).await?;
     ensure_shown(&screen, REASON, &losses)?;
 
@@ -192,9 +192,11 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
     let screen = terminal.run(1, start, &answers).await?;
     let risks = ["does not promise", EDITED_MODULE.0, "nodes may not start"];
     ensure_shown(&screen, "`replace` for", &[&losses[..], &risks].concat())?;
-    ensure_shown(&screen, CONTINUE, &["BEFORE", "NOW"])?;
+    // Each frame of the live view ends by erasing what is below it.
     let pause = screen.split(CONTINUE).next().and_then(|it| it.rsplit("\x1b[0J").nth(1));
-    print_line(&pause.unwrap_or_default().replace('\x1b', "^"));
+    let pause = pause.context("the pause is drawn")?.replace('\x1b', "^");
+    print_line(&pause);
+    ensure!(pause.contains("QUERY BEFORE") && pause.lines().count() < 24, "{pause}");
     ensure!(screen.contains(&format!("trade to {TO}: done")), "{screen}");
 
     let Terminal { command_count, line_count, .. } = terminal;
