@@ -179,8 +179,8 @@ pub(crate) fn plan_note(input: &GateInput<'_>) -> Option<String> {
     let flowing = flowing.len();
     (flowing > 0 || unjudged > 0).then(|| {
         format!(
-            "busy subscriptions, which must get messages again after each host: {flowing}; \
-             idle or unreadable ones, which are not awaited: {unjudged}"
+            "subscriptions awaited after each host: {flowing} busy; not awaited: {unjudged} idle or \
+             unreadable"
         )
     })
 }

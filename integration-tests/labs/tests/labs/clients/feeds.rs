@@ -59,9 +59,7 @@ pub(crate) fn set_traffic(lab: &Lab, hosts: &[u8]) -> anyhow::Result<()> {
 }
 
 async fn wait_for_plan(lab: &Lab, flowing: u8, unjudged: u8) -> anyhow::Result<()> {
-    let line = format!(
-        "after each host: {flowing}; idle or unreadable ones, which are not awaited: {unjudged}"
-    );
+    let line = format!("after each host: {flowing} busy; not awaited: {unjudged} idle");
     wait::until("the feeds to flow", suite::NOTICE_LIMIT, async || {
         let plan = lab.cli(&["plan", "--to", TO]).await.map_err(|it| it.to_string())?.out;
         let words = Vec::from_iter(plan.split_whitespace()).join(" ");
