@@ -125,7 +125,8 @@ impl Lab {
             done.out,
             done.err
         );
-        serde_json::from_slice(done.out.as_bytes()).with_context(|| {
+        let answer = serde_json::from_str(&done.out).map_err(anyhow::Error::from);
+        answer.and_then(|answer| self.parse_answer(answer)).with_context(|| {
             format!("`grayfin {}` printed no document: {}", arguments.join(" "), done.out)
         })
     }

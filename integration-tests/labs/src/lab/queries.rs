@@ -10,6 +10,7 @@ use grayfin_proto::{
     wire::documents,
 };
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tonic::transport::Channel;
 
 use super::Lab;
@@ -66,6 +67,14 @@ impl<'a> Query<'a> {
     }
 }
 
+/// The actions of 0.5.0 lack `kind`. No lab reads them from an older build.
+fn drop_untyped_actions(answer: &mut Value) {
+    if let Some(Value::Array(actions)) = answer.pointer_mut("/situation/actions") {
+        actions.retain(|action| action.get("kind").is_some());
+    }
+    answer.as_array_mut().into_iter().flatten().for_each(drop_untyped_actions);
+}
+
 impl Lab {
     /// Queries the coordinators. If none answers immediately, falls back to the CLI, which waits for an answer and
     /// reports why there is none.
@@ -77,10 +86,18 @@ impl Lab {
             let asked = Box::pin(question.send(operator));
             if let Ok(Some(document)) = wait::within("an answer", ANSWER_LIMIT, asked).await {
                 self.prefer_operator(place);
-                return Ok(documents::read("answer", Some(&document))?);
+                return self.parse_answer(documents::read("answer", Some(&document))?);
             }
         }
         self.cli_json(&question.cli_args()).await
+    }
+
+    /// Reads a coordinator's answer, which may be that of an older build.
+    pub(crate) fn parse_answer<T: DeserializeOwned>(&self, mut answer: Value) -> anyhow::Result<T> {
+        if self.spec.options.other_build.is_some() {
+            drop_untyped_actions(&mut answer);
+        }
+        Ok(serde_json::from_value(answer)?)
     }
 
     pub fn operator_files(&self) -> TlsFiles {
