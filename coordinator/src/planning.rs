@@ -12,7 +12,7 @@ use grayfin_proto::{
 use grayfin_types::{
     CheckName, ClusterId, Code, DdbVersion, RolloutKind,
     cluster::{ChunkFacts, scan_cooldown_ms},
-    host::{BackupPart, PackageFacts},
+    host::PackageFacts,
     plan::{Plan, PlanRequest, PlanResponse},
     reason::{CheckDecision, CheckReport, Reason},
     text::millis,
@@ -457,8 +457,9 @@ fn has_plan_facts(
         let Some(observation) = view.facts(&registration.host, cluster) else { return false };
         let facts = &observation.value;
         let mut target_packages = facts.packages.iter().filter(|it| &it.version == target);
-        is_after_request(observation.at_ms, facts.requested_at_ms, requested_ms)
-            && is_backup_measured(&facts.backup, facts.requested_at_ms)
+        // Once the backup is measured, the installation itself is always part of it.
+        is_after_request(facts.requested_at_ms, requested_ms)
+            && !facts.backup.is_empty()
             && target_packages.all(is_inspected)
     });
     let are_cluster_facts_settled = are_cluster_facts_settled(view, cluster, requested_ms);
@@ -483,7 +484,7 @@ fn are_cluster_facts_settled(view: &View, cluster: &ClusterId, requested_ms: u64
         let has_fresh_scan =
             scan.is_some_and(|it| is_scan_fresh(&it.facts, it.scanned_ms, requested_ms, can_scan));
         let is_scan_settled = has_fresh_scan || has_no_scan(at_ms, echoed_ms, requested_ms);
-        is_scan_settled && is_after_request(at_ms, echoed_ms, requested_ms)
+        is_scan_settled && is_after_request(echoed_ms, requested_ms)
     });
     // Without an observer no cluster facts will arrive, so the host facts are enough.
     is_fresh || cluster_view.observer.is_none()
@@ -499,15 +500,6 @@ fn is_scan_fresh(scan: &ChunkFacts, scanned_ms: u64, requested_ms: u64, can_scan
     let is_next_scan_near = can_scan && scan_cooldown_ms(scan.scan_ms) <= COOLDOWN_WAIT_MS;
     let allowance_ms = if is_next_scan_near { 0 } else { scan.staleness_allowance_ms() };
     scanned_ms.saturating_add(allowance_ms) >= requested_ms
-}
-
-/// Whether a backup's size was measured. A host agent that names the request it answers has
-/// measured all that it can: a directory that Grayfin does not know is not backed up, and never has
-/// a size.
-fn is_backup_measured(parts: &[BackupPart], echoed_ms: Option<u64>) -> bool {
-    // The installation itself is always part of it.
-    !parts.is_empty()
-        && (echoed_ms.is_some() || parts.iter().all(|part| part.bytes.known().is_some()))
 }
 
 /// For this long after a request, the chunk scan is awaited in any case: the controllers may be
@@ -528,32 +520,14 @@ fn has_no_scan(received_ms: u64, echoed_ms: Option<u64>, requested_ms: u64) -> b
 }
 
 /// Whether a probe began after a request: one that was already in flight, or that reuses earlier
-/// measurements, may have missed later changes. Older host agents do not report which request a
-/// probe follows.
-fn is_after_request(received_ms: u64, echoed_ms: Option<u64>, requested_ms: u64) -> bool {
-    echoed_ms.map_or(received_ms > requested_ms, |echoed_ms| echoed_ms >= requested_ms)
+/// measurements, may have missed later changes.
+fn is_after_request(echoed_ms: Option<u64>, requested_ms: u64) -> bool {
+    echoed_ms.is_some_and(|echoed_ms| echoed_ms >= requested_ms)
 }
 
 #[cfg(test)]
 mod tests {
-    use grayfin_types::{host::BackupClass, reason::Observed};
-
     use super::*;
-
-    #[test]
-    fn a_folder_that_is_not_backed_up_keeps_nobody_waiting() {
-        let part = |bytes| BackupPart {
-            node: "node43".to_owned(),
-            class: BackupClass::Optional,
-            what: "a directory".to_owned(),
-            path: "/data/own".to_owned(),
-            bytes,
-        };
-        let parts = [part(Observed::Known(Some(7))), part(Observed::Unknown("never".to_owned()))];
-        assert!(is_backup_measured(&parts, Some(3)));
-        assert!(!is_backup_measured(&parts, None), "an older host agent may still weigh it");
-        assert!(is_backup_measured(&parts[..1], None) && !is_backup_measured(&[], Some(3)));
-    }
 
     #[test]
     fn a_scan_from_before_the_request_is_accepted_only_if_the_next_is_far_off() {
@@ -572,6 +546,6 @@ mod tests {
         assert!(has_no_scan(117_300, Some(117_000), requested_at_ms));
         assert!(!has_no_scan(100_300, Some(100_000), requested_at_ms), "a leader may be elected");
         assert!(!has_no_scan(127_100, Some(117_000), requested_at_ms), "one runs");
-        assert!(!has_no_scan(117_300, None, requested_at_ms), "an older host agent does not say");
+        assert!(!has_no_scan(117_300, None, requested_at_ms), "it answers no request");
     }
 }
