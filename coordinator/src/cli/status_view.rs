@@ -531,9 +531,10 @@ pub(crate) fn draw_open_checks(out: &mut Text, checks: &[Check], width: usize) {
     let only_waits = |check: &Check| {
         cause.is_some_and(|cause| {
             let lacks_facts = matches!(check.code, Some(Code::FactUnknown | Code::FactStale));
+            let adds_no_remedy = check.remedy.is_empty() || check.remedy == cause.remedy;
             check.result == CheckResult::Wait
                 && check.name != cause.name
-                && (lacks_facts || check.code == cause.code && check.remedy.is_empty())
+                && (lacks_facts || check.code == cause.code && adds_no_remedy)
         })
     };
 
