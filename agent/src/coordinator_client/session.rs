@@ -248,7 +248,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         self.follow_connection_hints(&welcome, is_locked)?;
         let is_new_leader = match self.accept_welcome(&welcome).await {
             Ok(is_new_leader) => is_new_leader,
-            Err(refusal) => return Err(send_refusal(&sender, &mut incoming, refusal).await),
+            Err(why) => return Err(self.send_refusal(&sender, &mut incoming, why).await),
         };
         let interval_ms = match welcome.look_interval_ms {
             0 => millis(self.link.settings.look_interval),
@@ -318,8 +318,9 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     /// Refuses a coordinator, or sets the session up from its welcome and notes a stale ledger.
-    /// Returns whether it is a new leader, in which case its ledger entry is queued.
-    async fn accept_welcome(&mut self, welcome: &v1::Welcome) -> Result<bool, v1::Refusal> {
+    /// Returns whether it is a new leader, in which case its ledger entry is queued, or why it is
+    /// refused.
+    async fn accept_welcome(&mut self, welcome: &v1::Welcome) -> Result<bool, String> {
         let authority = orders::parse_authority(welcome.authority.as_ref());
         // The act comes with each welcome, but is verified only when needed: its signer's
         // certificate expires eventually.
@@ -335,8 +336,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             ledger_queue::Welcome { by: authority, membership: welcome.membership, recovery_act };
         let (entry, position) =
             self.link.ledger.state(|state| (claim.entry_to_record(state), state.position));
-        let entry = entry
-            .map_err(|refusal| v1::Refusal { code: refusal.code.to_string(), why: refusal.why })?;
+        let entry = entry.map_err(|refusal| refusal.why)?;
 
         // Check for a stale ledger now: appending the welcome's entry advances the position, which
         // could hide that the ledger is an old copy.
@@ -359,6 +359,24 @@ impl<'a, L: FactSource> Session<'a, L> {
         self.sent_facts = SentFacts::default();
         self.come_back_within = Duration::from_millis(welcome.come_back_within_ms.into());
         Ok(entry.is_some())
+    }
+
+    /// Tells a coordinator why it is not followed, so that it can tell the operator.
+    async fn send_refusal(
+        &self,
+        sender: &mpsc::Sender<v1::FromHost>,
+        incoming: &mut Streaming<v1::ToHost>,
+        why: String,
+    ) -> SessionEnd {
+        let logged = format!("{}: refused: {why}", Code::CoordinatorRefused);
+        let group = self.link.ledger.state(|state| Some(state.authority.as_ref()?.group.clone()));
+        let refusal = v1::Refusal { why, group: group.unwrap_or_default() };
+        if send(sender, from_host::Message::Refusal(refusal)).await.is_ok() {
+            // The coordinator closes the session after reading the refusal.
+            let drain = async { while let Ok(Some(_)) = incoming.message().await {} };
+            timeout(HEARD_MAX, drain).await.ok();
+        }
+        SessionEnd::Refused { why: logged }
     }
 
     /// Publishes the leader to the rest of the host agent, once it is recorded in the ledger.
@@ -436,7 +454,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     async fn verified_recovery_act(
         &self,
         welcome: &v1::Welcome,
-    ) -> Result<Option<RecoveryAct>, v1::Refusal> {
+    ) -> Result<Option<RecoveryAct>, String> {
         let link = Arc::clone(self.link);
         let document = welcome.recovery_act.clone();
         let verify = move || {
@@ -453,14 +471,11 @@ impl<'a, L: FactSource> Session<'a, L> {
                 tracing::debug!(act = act.command, by = signer, incarnation = %act.to, "operator's act");
                 Ok(Some(act))
             }
-            Some(Err(recovery_act::Error::Revoked(signer))) => Err(v1::Refusal {
-                code: Code::CoordinatorRefused.to_string(),
-                why: format!(
-                    "`{signer}` signed its restore or recovery with a revoked certificate. Stop \
-                     the coordinator, and run `grayfin coordinator force-recover` there with a \
-                     valid operator's certificate"
-                ),
-            }),
+            Some(Err(recovery_act::Error::Revoked(signer))) => Err(format!(
+                "`{signer}` signed its restore or recovery with a revoked certificate. Stop the \
+                 coordinator, and run `grayfin coordinator force-recover` there with a valid \
+                 operator's certificate"
+            )),
             Some(Err(error)) => {
                 tracing::warn!(%error, "cannot verify an operator's signature under a restore or recovery");
                 Ok(None)
@@ -697,21 +712,6 @@ impl<'a, L: FactSource> Session<'a, L> {
             self.probes.schedule(&installation.cluster, ProbeKind::for_cluster(request));
         }
     }
-}
-
-/// Sends the refusal to the coordinator, so that operators see it there too.
-async fn send_refusal(
-    sender: &mpsc::Sender<v1::FromHost>,
-    incoming: &mut Streaming<v1::ToHost>,
-    refusal: v1::Refusal,
-) -> SessionEnd {
-    let why = format!("{}: refused: {}", refusal.code, refusal.why);
-    if send(sender, from_host::Message::Refusal(refusal)).await.is_ok() {
-        // The coordinator closes the session after reading the refusal; an older one keeps waiting.
-        let drain = async { while let Ok(Some(_)) = incoming.message().await {} };
-        timeout(HEARD_MAX, drain).await.ok();
-    }
-    SessionEnd::Refused { why }
 }
 
 fn promised_for((host, token): (&HostId, &Token)) -> v1::PromisedFor {

@@ -266,10 +266,11 @@ async fn a_coordinator_that_is_not_followed_is_told_why() {
     // Its promises and orders are of the group that it knows.
     coordinator.promise(1);
     coordinator.until("promise", |world| world.promises.pop()).await;
-    coordinator.world(|world| world.group = "set up anew".to_owned());
+    let group =
+        coordinator.world(|world| std::mem::replace(&mut world.group, "set up anew".into()));
     coordinator.cut();
     let refusal = coordinator.until("a refusal", |world| world.refusals.pop()).await;
-    assert!(!refusal.code.is_empty() && refusal.why.contains("set up anew"), "{refusal:?}");
+    assert!(refusal.group == group && refusal.why.contains("set up anew"), "{refusal:?}");
     agent.kill().await;
 }
 

@@ -14,15 +14,24 @@ pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
 }
 
 impl CoordinatorContext {
+    /// For the commands that it prints.
+    pub(super) fn config_file(&self) -> String {
+        let file = &self.config.file;
+        std::path::absolute(file).as_ref().unwrap_or(file).display().to_string()
+    }
+
+    pub(super) fn has_peers(&self) -> bool {
+        self.store.members().len() > 1
+    }
+
     /// Asks no other coordinator.
     pub(crate) fn own_facts(&self) -> CoordinatorFacts {
         let config = &self.config;
-        let config_file = std::path::absolute(&config.file);
         let own_space = free_bytes(&config.state_dir).map(|bytes| (self.store.id(), bytes));
         let refusals = self.refusals.list(&self.store.state(), config);
         CoordinatorFacts {
-            config_file: config_file.as_ref().unwrap_or(&config.file).display().to_string(),
-            has_peers: self.store.members().len() > 1,
+            config_file: self.config_file(),
+            has_peers: self.has_peers(),
             boot_id: grayfin_proto::util::boot::boot_id().ok(),
             utc_offset_ms: i64::from(jiff::ZonedDateTime::now().offset().seconds()) * 1_000,
             free_bytes: own_space.into_iter().collect(),

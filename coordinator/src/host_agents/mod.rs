@@ -490,9 +490,7 @@ impl AgentSession {
             return self.echo_ping(&ping);
         }
         if let from_host::Message::Refusal(refusal) = message {
-            let host = &self.peer.host;
-            let ctx = &self.ctx;
-            ctx.refusals.record_agent_refusal(host, &refusal, &ctx.config);
+            self.ctx.record_agent_refusal(&self.peer.host, &refusal);
             return Err(Status::cancelled("the host agent does not follow this coordinator"));
         }
 

@@ -450,13 +450,14 @@ fn hosts_shows_whose_agent_follows_others_and_which_cluster_was_renamed() {
         let _running = site.up().await;
         let world = Arc::new(World::new(&["db1", "db2"]));
         let fake = agent(&world, &host("db1"), &site.pki, &site.address());
-        let (out, _stream, _) = fake.connect(fake.hello()).await.unwrap();
-        let (code, why) =
-            (Code::CoordinatorRefused.to_string(), "they are another group".to_owned());
-        let refusal = FromHost { message: Some(Message::Refusal(Refusal { code, why })) };
-        out.send(refusal).await.unwrap();
-        site.until_told_of("db1", "does not follow these coordinators: they are another group")
-            .await;
+        for (is_own_group, remedy) in [(false, "join --replace"), (true, "force-recover")] {
+            let (out, _stream, welcome) = fake.connect(fake.hello()).await.unwrap();
+            let group = if is_own_group { welcome.authority.unwrap().group } else { "g".into() };
+            let refusal = Message::Refusal(Refusal { why: "it is behind".to_owned(), group });
+            out.send(FromHost { message: Some(refusal) }).await.unwrap();
+            site.until_told_of("db1", remedy).await;
+            site.until_told_of("db1", "does not follow these coordinators: it is behind").await;
+        }
 
         let fake = agent(&world, &host("db2"), &site.pki, &site.address());
         drop(fake.connect(fake.hello()).await.unwrap());

@@ -20,14 +20,19 @@ pub fn rewind_reason(state: &State, view: &View, cluster: &ClusterId) -> Option<
          targets may be forgotten",
         time = format_utc(*change_ms)
     );
+    let remedy = recovery_remedy(&view.coordinator.config_file, view.coordinator.has_peers);
+    Some(Reason::new(Code::CoordinatorRefused, cluster.as_str(), evidence, remedy))
+}
 
+/// Says how coordinators continue with an older copy of their state.
+pub fn recovery_remedy(config_file: &str, has_peers: bool) -> String {
     // The coordinator starts again even if the recovery fails: it still raises alarms.
     let commands = format!(
         "sudo systemctl stop grayfin-coordinator && sudo grayfin coordinator force-recover \
          --config {} --reason REASON; sudo systemctl start grayfin-coordinator",
-        shell_quote(&view.coordinator.config_file)
+        shell_quote(config_file)
     );
-    let remedy = if view.coordinator.has_peers {
+    if has_peers {
         format!(
             "find the leader with `grayfin coordinator status`, switch the other coordinators off \
              for good, and type on the leader's machine: `{commands}`. That ends every rollout. \
@@ -38,6 +43,5 @@ pub fn rewind_reason(state: &State, view: &View, cluster: &ClusterId) -> Option<
             "type on the coordinator's machine: `{commands}`. That ends every rollout. Then repeat \
              what is forgotten"
         )
-    };
-    Some(Reason::new(Code::CoordinatorRefused, cluster.as_str(), evidence, remedy))
+    }
 }

@@ -9,7 +9,10 @@ use std::{
 
 use grayfin_coordinator_core::{
     State,
-    advice::absent_agents::{expired_certificate_remedy, rejoin_remedy},
+    advice::{
+        absent_agents::{expired_certificate_remedy, rejoin_remedy},
+        history::recovery_remedy,
+    },
 };
 use grayfin_proto::{
     net::server::{self, RejectedClient, RejectionReason},
@@ -21,7 +24,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::version_mismatch::VersionMismatch;
-use crate::{config::Config, raft::uptime_ms};
+use crate::{config::Config, context::CoordinatorContext, raft::uptime_ms};
 
 /// A refused host agent retries at least every half minute.
 const REMEMBERED: Duration = Duration::from_secs(150);
@@ -50,6 +53,28 @@ pub(super) struct DuplicateAgent {
     why: String,
     pub(super) since: Instant,
     at: Instant,
+}
+
+impl CoordinatorContext {
+    /// Records that a host's agent refuses these coordinators. One of their own group knows a
+    /// newer term, membership or incarnation: then they need mending, and the host does not.
+    pub(crate) fn record_agent_refusal(&self, host: &HostId, refusal: &v1::Refusal) {
+        let why = grayfin_types::text::truncate_foreign(&refusal.why);
+        let detail = if refusal.group == self.store.state().group {
+            let remedy = recovery_remedy(&self.config_file(), self.has_peers());
+            format!(
+                "its agent runs, but does not follow these coordinators: {why}. If coordinators \
+                 with a newer state still run, stop these. If not, {remedy}"
+            )
+        } else {
+            let remedy = certificate_remedy(host, &self.config);
+            format!(
+                "its agent runs, but does not follow these coordinators: {why}. If they were set \
+                 up anew, {remedy}"
+            )
+        };
+        self.refusals.record(host, Code::CoordinatorRefused, detail);
+    }
 }
 
 /// The refused host agents known to this coordinator.
@@ -108,23 +133,6 @@ impl Refusals {
         let mut mismatches = self.mismatches.lock();
         mismatches.retain(|_, (_, at)| at.elapsed() < MISMATCH_REMEMBERED);
         mismatches.iter().map(|(host, (mismatch, _))| (host.clone(), mismatch.clone())).collect()
-    }
-
-    /// Records that a host's agent refuses these coordinators.
-    pub(crate) fn record_agent_refusal(
-        &self,
-        host: &HostId,
-        refusal: &v1::Refusal,
-        config: &Config,
-    ) {
-        let code = Code::from_text(&refusal.code).unwrap_or(Code::CoordinatorRefused);
-        let why = grayfin_types::text::truncate_foreign(&refusal.why);
-        let remedy = certificate_remedy(host, config);
-        let why = format!(
-            "its agent runs, but does not follow these coordinators: {why}. If they were set up \
-             anew, {remedy}"
-        );
-        self.record(host, code, why);
     }
 
     /// Records that a second host agent connects under the name of a connected host.

@@ -151,7 +151,7 @@ async fn a_state_from_before_a_lock_is_put_back_and_a_rollout_runs_again() {
         std::fs::rename(folder.join("state"), folder.join("state-after"))?;
         std::fs::rename(folder.join("state-before"), folder.join("state"))?;
         lab.restart(&Target::Coordinator(1)).await?;
-        wait_log(lab, 1, "GF0602: refused").await
+        wait_log(lab, 1, "GF0710: refused").await
     })
     .await;
 }
@@ -277,7 +277,7 @@ async fn copy_state(lab: &Lab, from: &str, to: &str) -> anyhow::Result<()> {
         suite::copy_dir(&folder.join(from), &folder.join(to))?;
         lab.restart(&Target::Coordinator(coordinator.number)).await?;
     }
-    lab.wait_hosts_connected().await
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -292,7 +292,8 @@ async fn a_group_that_has_forgotten_a_freeze_stops_no_host_until_its_leader_is_r
     forget_a_freeze_and_recover(3).await;
 }
 
-/// What snapshots of all coordinators' machines do. Nothing but a freeze is forgotten.
+/// What snapshots of all coordinators' machines do. They forget a freeze. A group also forgets
+/// its elections since, so its host agents know a later term, and do not follow it at all.
 async fn forget_a_freeze_and_recover(coordinators: u8) {
     suite::in_lab(&Options { coordinators, ..options() }, async |lab| {
         let flags = [&CANARY[..], &["--pause-after", "first"]].concat();
@@ -300,6 +301,7 @@ async fn forget_a_freeze_and_recover(coordinators: u8) {
         let id = lab.start_rollout(TO, &flags).await?;
         lab.wait_state(&id, RolloutState::Paused).await?;
         copy_state(lab, "state", "snapshot").await?;
+        lab.wait_hosts_connected().await?;
         ensure!(!run(lab, &["hosts"], 0).await?.contains("GF0710"), "a crash is no snapshot");
 
         let file = lab.paths().agent(&lab.host(1)?.name).join("state/coordinator-history");
@@ -307,9 +309,14 @@ async fn forget_a_freeze_and_recover(coordinators: u8) {
         run(lab, &["freeze", "add", "--until", "2099-01-01", "--reason", "an audit"], 0).await?;
         let is_recorded = async || std::fs::read(&file).is_ok_and(|it| it != before_freeze);
         wait::until_true("the freeze to be recorded", NOTICE_LIMIT, is_recorded).await?;
+        // More elections than the snapshot's start may need.
+        for _ in 0..if coordinators > 1 { 6 } else { 0 } {
+            run(lab, &["coordinator", "transfer-lead"], 0).await?;
+        }
         for host in &lab.topology().hosts {
             lab.restart_agent(host.number).await?;
         }
+        lab.wait_hosts_connected().await?;
 
         // The second time, the host agents must still have their evidence.
         for _ in 0..2 {
@@ -320,6 +327,10 @@ async fn forget_a_freeze_and_recover(coordinators: u8) {
             })
             .await?;
         }
+        wait::until_true("every host agent to call", NOTICE_LIMIT, async || {
+            lab.cli(&["hosts"]).await.is_ok_and(|it| !it.out.contains("is awaited"))
+        })
+        .await?;
         run(lab, &["--lang", "zh", "hosts"], 0).await?;
         let screens = [
             run(lab, &["hosts"], 0).await?,
@@ -329,6 +340,7 @@ async fn forget_a_freeze_and_recover(coordinators: u8) {
         let commands =
             screens[0].split('`').find(|it| it.starts_with("sudo ")).context("no command")?;
         ensure!(screens.iter().all(|screen| screen.contains(commands)));
+        ensure!(!screens.iter().any(|screen| screen.contains("pki issue")), "the hosts are fine");
 
         ensure!(screens[0].contains("`grayfin coordinator status`") == (coordinators > 1));
         run(lab, &["coordinator", "status"], 0).await?;
