@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, Response, State, View, apply::requests, decide::site_check, plan, state::rollout, ways_out,
+    Cmd, Response, State, View, apply::requests, decide::site_check, plan, state::rollout,
+    view::ChunkScan, ways_out,
 };
 use grayfin_proto::{
     v1::{StartRequest, StartResponse},
@@ -374,6 +375,11 @@ async fn deep_probe(
             return;
         }
 
+        // A probe within the cooldown brings no scan, and the next probe is a whole interval away.
+        let last_scan = ctx.view.read(|view| view.clusters.get(cluster)?.chunks.clone());
+        let cooldown_ms = last_scan.map_or(0, |it| cooldown_left_ms(&it, monotonic_ms()));
+        tokio::time::sleep(Duration::from_millis(cooldown_ms)).await;
+
         let mut changes = ctx.view.changes();
         let until_ms = monotonic_ms()
             .saturating_add(millis(DEEP_PROBE_TIMEOUT))
@@ -493,11 +499,22 @@ fn are_cluster_facts_settled(view: &View, cluster: &ClusterId, requested_ms: u64
 /// A plan waits out a scan's cooldown up to this long.
 const COOLDOWN_WAIT_MS: u64 = 5_000;
 
+/// Returns the cooldown after a scan, if a plan waits it out.
+fn awaited_cooldown_ms(scan: &ChunkFacts) -> Option<u64> {
+    Some(scan_cooldown_ms(scan.scan_ms)).filter(|ms| *ms <= COOLDOWN_WAIT_MS)
+}
+
+/// Returns how long a plan has to wait before it can ask for the next scan.
+fn cooldown_left_ms(scan: &ChunkScan, now_ms: u64) -> u64 {
+    let age_ms = now_ms.saturating_sub(scan.scanned_ms);
+    awaited_cooldown_ms(&scan.facts).map_or(0, |ms| ms.saturating_sub(age_ms))
+}
+
 /// Whether a chunk scan is fresh enough for a plan. One from before the request may show what the
 /// operator has just mended, so it is accepted only where the next one is far off. An observer that
 /// cannot query the cluster makes none, and waiting would only delay the refusal.
 fn is_scan_fresh(scan: &ChunkFacts, scanned_ms: u64, requested_ms: u64, can_scan: bool) -> bool {
-    let is_next_scan_near = can_scan && scan_cooldown_ms(scan.scan_ms) <= COOLDOWN_WAIT_MS;
+    let is_next_scan_near = can_scan && awaited_cooldown_ms(scan).is_some();
     let allowance_ms = if is_next_scan_near { 0 } else { scan.staleness_allowance_ms() };
     scanned_ms.saturating_add(allowance_ms) >= requested_ms
 }
@@ -527,6 +544,8 @@ fn is_after_request(echoed_ms: Option<u64>, requested_ms: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use grayfin_types::HostId;
+
     use super::*;
 
     #[test]
@@ -538,6 +557,18 @@ mod tests {
         assert!(is_scan_fresh(&scan(2_000), 70_000, requested_at_ms, true));
         assert!(!is_scan_fresh(&scan(2_000), 50_000, requested_at_ms, true), "the next one is due");
         assert!(is_scan_fresh(&scan(100), 99_500, requested_at_ms, false), "none will come");
+    }
+
+    #[test]
+    fn a_plan_asks_for_its_scan_when_a_short_cooldown_ends() {
+        let left_ms = |scan_ms, now_ms| {
+            let facts = ChunkFacts { scan_ms, ..ChunkFacts::default() }.into();
+            let seen_from = HostId::new("db1").unwrap();
+            cooldown_left_ms(&ChunkScan { seen_from, scanned_ms: 100_000, facts }, now_ms)
+        };
+        assert_eq!(left_ms(100, 100_500), 1_500);
+        assert_eq!(left_ms(100, 103_000), 0);
+        assert_eq!(left_ms(2_000, 100_500), 0, "the last scan is accepted");
     }
 
     #[test]
