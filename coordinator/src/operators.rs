@@ -630,11 +630,11 @@ impl Operator for OperatorService {
     }
 }
 
-/// The batch size for reading events from the store.
-const READ_MAX: usize = 256;
+/// A watcher copies this many events at once. It holds them for as long as its client is behind.
+const READ_MAX: usize = 8;
 
-/// The capacity of a watcher's event queue.
-const QUEUE: usize = 64;
+/// The capacity of a watcher's event queue, with the place that is reserved for an error.
+const QUEUE: usize = 4;
 
 /// A watcher that accepts no event for this long is disconnected; it can resume where it was.
 const SEND_TIMEOUT: Duration = Duration::from_mins(1);
