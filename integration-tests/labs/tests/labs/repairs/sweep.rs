@@ -77,6 +77,7 @@ struct Cell<'a> {
     lab: &'a Lab,
     moment: Moment,
     rollout: String,
+    row_consent: String,
     notification_file: &'a Path,
     earlier_notifications: usize,
 }
@@ -105,7 +106,14 @@ impl<'a> Cell<'a> {
             flags.extend(["--host", &lab.host(1)?.name, "--host", &lab.host(2)?.name]);
             lab.start_restart(&flags).await?
         };
-        Ok(Self { lab, moment, rollout, notification_file, earlier_notifications })
+        Ok(Self {
+            lab,
+            moment,
+            rollout,
+            row_consent: consent,
+            notification_file,
+            earlier_notifications,
+        })
     }
 
     fn notifications(&self) -> Vec<Value> {
@@ -198,12 +206,15 @@ impl<'a> Cell<'a> {
         fault.remove(self.lab, node).await?;
         let last_status = self.lab.wait_state(&self.rollout, RolloutState::Succeeded).await?;
         self.finish().await?;
+        // Every cell accepts the loss of the messages in memory.
+        let mut caveats = last_status.caveats;
+        caveats.accepted_row_losses.clear();
         let contradictions = [
             (status.state != RolloutState::Running, "it does not wait"),
             (started_hosts(&status) > started_hosts(before), "it stops another host"),
             (!screen.contains("/trades/save"), "the status does not name the subscription"),
             (self.notifications().iter().any(|it| it["urgent"] == true), "it wakes somebody"),
-            (!last_status.caveats.is_empty(), "it gives the subscription up"),
+            (!caveats.is_empty(), "it gives the subscription up"),
         ];
         Ok(contradictions.into_iter().filter_map(|(holds, text)| holds.then_some(text)).collect())
     }
@@ -245,6 +256,13 @@ impl<'a> Cell<'a> {
         if run(lab, &["hosts"], 0).await?.contains("GF0437") {
             run(lab, &["rollout", "repair", "--yes", "--reason", "x", "--way", "restart"], 0)
                 .await?;
+        }
+
+        // The next cell's restart needs one version on all hosts.
+        if run(lab, &["hosts"], 0).await?.contains(Code::UpgradeUnfinished.as_str()) {
+            let flags = [&CANARY[..], &[&self.row_consent]].concat();
+            lab.wait_ready(TO, &flags).await?;
+            lab.wait_state(&lab.start_rollout(TO, &flags).await?, RolloutState::Succeeded).await?;
         }
 
         let rollouts = lab.rollout_ids().await?.len();

@@ -112,9 +112,9 @@ impl Fault {
             Self::NodeRefusesWrites | Self::WritesAreSlow => client.run(load::WRITE).await.is_ok(),
             Self::HalfOfQueriesFail | Self::HalfOfWritesFail | Self::NodeHangsOnAndOff => {
                 let script = if self == Self::HalfOfWritesFail { load::WRITE } else { QUERY };
-                // For longer than a pause.
+                // Well beyond a pause, which a busy machine stretches.
                 let started_at = std::time::Instant::now();
-                while started_at.elapsed() < Duration::from_secs(7) {
+                while started_at.elapsed() < Duration::from_secs(12) {
                     if client.run(script).await.is_err() {
                         return Ok(false);
                     }

@@ -12,12 +12,13 @@ use standin::config::Role;
 use super::{NOTIFICATION_LIMIT, faults::Fault, health};
 use crate::repairs::repair::run;
 
-/// Waits until the status screen prints a command that begins like this, and returns it.
+/// Waits until a node's remedy on the status screen has a command that begins like this, and returns it.
 async fn printed_command(lab: &Lab, id: &str, beginning: &str) -> anyhow::Result<String> {
     wait::until(beginning, NOTIFICATION_LIMIT, async || {
         let screen = lab.cli(&["rollout", "status", id]).await.map_err(|it| it.to_string())?.out;
         let words = Vec::from_iter(screen.split_whitespace()).join(" ");
-        words.split('`').find(|it| it.starts_with(beginning)).map(str::to_owned).ok_or(screen)
+        let remedies = words.split("and choose one of these").next().unwrap_or_default();
+        remedies.split('`').find(|it| it.starts_with(beginning)).map(str::to_owned).ok_or(screen)
     })
     .await
 }
