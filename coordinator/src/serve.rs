@@ -8,7 +8,6 @@ use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc, time::Dur
 use grayfin_proto::{
     MESSAGE_MAX,
     net::server::{self, Incoming},
-    packages::PIECE,
     tls::certificate_files,
     v1::{
         admission_server::AdmissionServer, fleet_server::FleetServer, group_server::GroupServer,
@@ -325,11 +324,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(11);
 /// disconnected.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The largest request to the package service. An older CLI sends chunks of 1 MiB, each with the
-/// package's name and digest, and its uploads must keep working. Newer ones stay below
-/// [`REQUEST_MAX`].
-const PIECE_REQUEST_MAX: usize = PIECE + (4 << 10);
-
 /// Concurrent calls and streams per connection. A host agent and a coordinator need a handful.
 const CALLS_MAX: u32 = 64;
 
@@ -363,7 +357,7 @@ pub async fn serve_grpc(
     let join_server = joining::run(Arc::clone(&ctx), incoming.joining);
 
     let packages = PackagesServer::new(packages::PackageService::new(Arc::clone(&ctx)))
-        .max_decoding_message_size(PIECE_REQUEST_MAX);
+        .max_decoding_message_size(REQUEST_MAX);
     let fleet = FleetServer::new(fleet::FleetService::new(Arc::clone(&ctx)))
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);

@@ -64,7 +64,7 @@ pub use self::range_set::RangeSet;
 /// The report interval: well below the age at which facts count as stale.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 /// The journals' file suffix. For the engine OLAP, or a table of the site, only the epoch precedes
-/// it: `3.journal`, `3.tsdb.journal`. So older host agents find the journals that they know.
+/// it: `3.journal`, `3.tsdb.journal`.
 const SUFFIX: &str = ".journal";
 
 /// The timeouts of the canary's calls to DolphinDB.

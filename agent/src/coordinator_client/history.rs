@@ -2,7 +2,7 @@
 //! it, so that coordinators on an older copy of their state notice (S8).
 //!
 //! It has a file of its own. In the ledger, every command of an operator would make an otherwise
-//! unchanged copy of this host stale, and older host agents could not open it.
+//! unchanged copy of this host stale.
 
 use std::{
     io,

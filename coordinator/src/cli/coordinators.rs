@@ -265,8 +265,7 @@ async fn query_group(
 fn authority(answer: &CoordinatorsResponse) -> (bool, bool, bool, bool, u64) {
     let is_sender_sound =
         answer.coordinators.iter().all(|it| it.id != answer.answering || !it.diverged);
-    // A diverged leader of an older build reports that it is healthy, so prefer an answer that
-    // knows of a divergence.
+    // A coordinator that cannot reach a diverged member does not know of the divergence.
     let knows_divergence = has_diverged(answer);
     let knows_leader = answer.leader != 0;
     (is_sender_sound, knows_divergence, answer.confirmed, knows_leader, answer.term)

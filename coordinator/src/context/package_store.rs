@@ -187,9 +187,6 @@ impl PackageStore {
         data: &[u8],
     ) -> Result<u64, Error> {
         self.validate(package)?;
-        if data.len() > PIECE {
-            return Err(Error::Bad(format!("a piece has {PIECE} bytes at most")));
-        }
 
         let _writing = lock(&self.write_lock);
         let received = self.received_bytes(package);

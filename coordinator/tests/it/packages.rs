@@ -11,13 +11,13 @@ use grayfin_coordinator::{
     raft::sha256_hex,
 };
 use grayfin_proto::{
-    packages::PIECE,
     tls::certificates::Identity,
     v1::{
         Document, Empty, PackageChangeRequest, PackageFile, PackageGet, PackagePut,
         packages_client::PackagesClient,
     },
     wire::documents,
+    wire::documents::PIECE_SENT,
 };
 use grayfin_types::{
     Generation,
@@ -93,12 +93,12 @@ fn wish(id: &str, package: &PackageFile) -> PackageChangeRequest {
     PackageChangeRequest { request_id, package, reason: String::new() }
 }
 
-/// Sends everything that is missing, and adds it. The pieces are as large as those of older command lines.
+/// Sends everything that is missing, and adds it.
 async fn upload(client: &mut PackagesClient<Channel>, package: &PackageFile, bytes: &[u8]) {
     let mut at = client.put(put(package, 0, &[])).await.unwrap().into_inner().bytes;
     while at < package.bytes {
         let from = usize::try_from(at).unwrap();
-        let piece = &bytes[from..bytes.len().min(from + PIECE)];
+        let piece = &bytes[from..bytes.len().min(from + PIECE_SENT)];
         at = client.put(put(package, at, piece)).await.unwrap().into_inner().bytes;
     }
     let added = client.add(wish("add", package)).await.unwrap().into_inner();
@@ -125,8 +125,8 @@ fn an_upload_goes_on_after_a_restart_and_only_what_is_right_is_added() {
     common::process(async {
         let running = start(&pki, dir.path(), port).await;
         let mut ann = operator(&pki, port);
-        let there = ann.put(put(&package, 0, &bytes[..PIECE])).await.unwrap().into_inner();
-        assert_eq!((there.bytes, there.added), (PIECE as u64, false));
+        let there = ann.put(put(&package, 0, &bytes[..PIECE_SENT])).await.unwrap().into_inner();
+        assert_eq!((there.bytes, there.added), (PIECE_SENT as u64, false));
         let early = ann.add(wish("early", &package)).await.unwrap_err();
         assert_eq!(code_of(&early), "GF0703", "{early}");
         running.stop().await.unwrap();
@@ -135,7 +135,7 @@ fn an_upload_goes_on_after_a_restart_and_only_what_is_right_is_added() {
         let running = start(&pki, dir.path(), port).await;
         let mut ann = operator(&pki, port);
         let there = ann.put(put(&package, 0, &[])).await.unwrap().into_inner();
-        assert_eq!(there.bytes, PIECE as u64, "it continues where it stopped");
+        assert_eq!(there.bytes, PIECE_SENT as u64, "it continues where it stopped");
         upload(&mut ann, &package, &bytes).await;
         assert!(ann.put(put(&package, 0, &[])).await.unwrap().into_inner().added);
         assert!(fetch(&mut agent(&pki, port), &package).await == bytes);
@@ -305,7 +305,7 @@ fn packages_from_the_command_line() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| -> PathBuf { folder.path().join(name) };
     std::fs::write(path(FILE), content()).unwrap();
-    std::fs::write(path("DolphinDB_Linux64_V2.00.16.3.zip"), &content()[..PIECE]).unwrap();
+    std::fs::write(path("DolphinDB_Linux64_V2.00.16.3.zip"), &content()[..PIECE_SENT]).unwrap();
     common::process(async {
         let (running, _fakes) = lab.up().await;
         let file = path(FILE).display().to_string();

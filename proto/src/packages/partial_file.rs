@@ -11,7 +11,7 @@ use rustix::fs::Advice;
 
 use crate::util::sha256::Sha256;
 
-/// The maximum chunk size that the wire contract allows.
+/// The largest chunk that a host agent is sent.
 pub const PIECE: usize = 1 << 20;
 
 /// Bytes written between fsyncs. A larger backlog would stall the disk's other writers: the

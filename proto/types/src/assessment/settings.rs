@@ -37,7 +37,7 @@ struct NodeWithSettings<'a> {
 }
 
 impl NodeWithSettings<'_> {
-    /// Whether the node's host agent looked for a setting: an older one knows fewer.
+    /// Whether the node's host agent looked for a setting: one of an earlier patch knows fewer.
     fn is_reported(&self, condition: &Condition) -> bool {
         self.host_settings.looked_for.contains(&condition.key)
     }
