@@ -299,3 +299,18 @@ fn checks_that_only_lack_facts_share_a_line_if_their_cause_is_known() {
     assert!(text.contains("checks that only wait for `credentials`: 2"), "{text}");
     assert!(text.contains("login refused") && !text.contains("chunks-settled"), "{text}");
 }
+
+#[test]
+fn a_check_with_the_same_cause_keeps_its_line_only_for_another_remedy() {
+    let waits = |check, remedy| {
+        let reasons = vec![Reason::new(Code::AgentMissing, "db1", "it is away", remedy)];
+        finding(check, CheckDecision::Wait { reasons })
+    };
+    let text = preflight_of(vec![
+        waits("agents", "start it"),
+        waits("chunks-settled", "start it"),
+        waits("quorum", "or remove the host"),
+    ]);
+    assert!(text.contains("checks that only wait for `agents`: 1"), "{text}");
+    assert!(text.contains("or remove the host") && !text.contains("chunks-settled"), "{text}");
+}
