@@ -77,9 +77,11 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(3);
 const REJECTED_DELAY_MIN: Duration = Duration::from_millis(20);
 
 /// Above the minimum, the interval is elapsed time divided by this, up to [`REQUEST_INTERVAL`].
-/// It is a quarter of that once a node of this host has written to its log, as when it has found
-/// the leader.
 const REJECTED_DELAY_DIVISOR: u32 = 8;
+
+/// The interval is divided by this once a node of this host has written to its log, as when it has
+/// found the leader. After an election of ten seconds that makes a tenth of a second.
+const AFTER_LOG_DIVISOR: u32 = 12;
 
 /// A node that has been alive this long has bound its port, though it may load for long before it
 /// responds. A node whose port is in use exits almost immediately.
@@ -324,7 +326,7 @@ impl LeaderRequests {
                 let pause =
                     (waiting_since.elapsed() / REJECTED_DELAY_DIVISOR).min(REQUEST_INTERVAL);
                 self.delay = pause.max(REJECTED_DELAY_MIN);
-                self.delay_after_log = (pause / 4).max(REJECTED_DELAY_MIN);
+                self.delay_after_log = (pause / AFTER_LOG_DIVISOR).max(REJECTED_DELAY_MIN);
                 format!("; the leading controller refused the request: {text}")
             }
             StartRequestOutcome::Unknown(text) => {
