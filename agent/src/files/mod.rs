@@ -13,6 +13,7 @@
 //! is called only from threads that may block: steps, `spawn_blocking`, the command line. Debug
 //! builds check that (`crate::threads`).
 
+mod cache;
 mod copy;
 mod dir;
 mod disk;
@@ -38,6 +39,7 @@ use parking_lot::{Condvar, Mutex};
 
 use self::dir::parent;
 
+pub use cache::FileCache;
 pub use copy::{CopiedFile, Copier, sync_paths};
 pub(crate) use dir::open_file;
 pub use dir::{

@@ -20,12 +20,11 @@ use grayfin_types::{
     edited_files::{CALENDARS, CPP_RUNTIME, EditKind, EditedFiles},
     packages::PluginArchiveName,
 };
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     config::Installation,
-    files::{self, BLOCK, Disk, FileStamp, PathExt, RealDisk, encode_path},
+    files::{self, BLOCK, Disk, FileCache, PathExt, RealDisk, encode_path},
     packages::{
         BINARY, Error, INIT_SCRIPT, NEVER, PluginOverlay,
         calendars::{self, DateComparison},
@@ -77,14 +76,14 @@ impl Checksum {
 
 /// Spares repeated probes from reading unchanged files again.
 #[derive(Debug, Default)]
-pub struct ChecksumCache(Mutex<BTreeMap<PathBuf, (FileStamp, Checksum)>>);
+pub struct ChecksumCache(FileCache<Checksum>);
 
 impl ChecksumCache {
     /// Returns a file's checksum, cached while the file is unchanged. `None` unless the path is a
     /// regular file.
     fn get(&self, path: &Path) -> Result<Option<Checksum>, files::Error> {
-        let stamp = match path.lstat() {
-            Ok(metadata) if metadata.is_file() => FileStamp::from_metadata(&metadata),
+        let metadata = match path.lstat() {
+            Ok(metadata) if metadata.is_file() => metadata,
             Ok(_) => return Ok(None),
             Err(error)
                 if matches!(
@@ -96,7 +95,7 @@ impl ChecksumCache {
             }
             Err(error) => return Err(files::Error::with_context("inspect", path)(error)),
         };
-        self.get_or_read(path, stamp, || Checksum::of_file(path)).map(Some)
+        self.0.get_or_read(path, &metadata, || Checksum::of_file(path)).map(Some)
     }
 
     /// Whether a node that opens `path`, also through links, reads this content.
@@ -104,27 +103,10 @@ impl ChecksumCache {
         let Ok(file) = files::open_file(path) else { return false };
         let metadata = file.metadata().ok().filter(|it| it.is_file() && it.len() == expected.bytes);
         metadata.is_some_and(|metadata| {
-            let stamp = FileStamp::from_metadata(&metadata);
-            self.get_or_read(path, stamp, || Checksum::of_open_file(&file, path))
+            self.0
+                .get_or_read(path, &metadata, || Checksum::of_open_file(&file, path))
                 .is_ok_and(|it| it == expected)
         })
-    }
-
-    fn get_or_read(
-        &self,
-        path: &Path,
-        stamp: FileStamp,
-        read: impl FnOnce() -> Result<Checksum, files::Error>,
-    ) -> Result<Checksum, files::Error> {
-        if let Some((_, checksum)) =
-            self.0.lock().get(path).filter(|(cached_stamp, _)| *cached_stamp == stamp)
-        {
-            return Ok(*checksum);
-        }
-
-        let checksum = read()?;
-        self.0.lock().insert(path.to_owned(), (stamp, checksum));
-        Ok(checksum)
     }
 }
 

@@ -1,13 +1,18 @@
 //! What a step is, and what it works with.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use grayfin_types::{ClusterId, Code, Token, ids::NodeRole, step::Rollback};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    files::{Disk, RealDisk},
+    files::{Disk, FileCache, RealDisk},
     io_tracker::TrackedDisk,
     packages::StagedPackage,
     probe::node_control::{LocalNode, NodeControl},
@@ -76,6 +81,8 @@ pub struct HostSteps {
     /// The staged package that was verified last; see [`VerifiedStage`].
     pub(in crate::steps) proven: Arc<Mutex<Option<VerifiedStage>>>,
     pub(in crate::steps) hashed: Arc<DigestCache>,
+    /// The file names in the installed version's package, from the dry run.
+    pub(in crate::steps) old_names: Arc<FileCache<BTreeSet<PathBuf>>>,
     pub(in crate::steps) traffic: Arc<TrafficHooks>,
 }
 
@@ -104,6 +111,7 @@ impl HostSteps {
             launcher: Launcher::default(),
             proven: Arc::default(),
             hashed: Arc::default(),
+            old_names: Arc::default(),
             traffic: Arc::default(),
         }
     }

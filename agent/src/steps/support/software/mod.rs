@@ -89,8 +89,9 @@ pub(in crate::steps) fn dry_run_native(
     staged: &StagedPackage,
     site_paths: &[PathBuf],
 ) -> Result<DryRun, StepError> {
-    // Each attempt rehashes all files, whatever went wrong in the previous one.
+    // Each attempt reads all files again, whatever went wrong in the previous one.
     host.hashed.clear();
+    host.old_names.clear();
     let diff = plan_operations(host, ctx, staged, site_paths)?;
 
     let is_added = |file: &Path| staged.plugin_dirs.iter().any(|dir| file.starts_with(dir));
@@ -172,8 +173,10 @@ fn old_package_names(
     let Ok(file) = packages::find(&ctx.installation().package_dir, from) else {
         return Ok(None);
     };
+    let Ok(metadata) = file.path.stat() else { return Ok(None) };
+    let list = || packages::list_names(&*host.disk, &file.path);
     // A damaged old package only means that less is known.
-    match packages::list_names(&*host.disk, &file.path) {
+    match host.old_names.get_or_read(&file.path, &metadata, list) {
         Ok(names) => Ok(Some(names)),
         Err(Error::Files(e)) => Err(package_error(ctx, &Error::Files(e))),
         Err(Error::Missing { .. } | Error::Invalid(_) | Error::Differs { .. }) => Ok(None),

@@ -1,19 +1,18 @@
 //! Computes the file operations that turn the installed software into the staged one.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs::Metadata,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use grayfin_proto::packages::EntryKind;
-use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     files::{
-        Attributes, Blake3BySha256, Disk, Error as FilesError, FileKind, FileStamp, IoControl,
+        Attributes, Blake3BySha256, Disk, Error as FilesError, FileCache, FileKind, IoControl,
         PathExt, TreeEntry, blake3_file, encode_path, hash_file,
     },
     packages::{
@@ -97,18 +96,7 @@ pub(in crate::steps) enum DiffError {
 /// Digests of the installed files, read during the dry run before the nodes stopped. An unmodified
 /// file is not hashed again for the operation list. Nothing is proven by this: afterwards every
 /// file is read and compared with the package.
-#[derive(Debug, Default)]
-pub(in crate::steps) struct DigestCache(Mutex<BTreeMap<PathBuf, (FileStamp, String)>>);
-
-impl DigestCache {
-    pub(in crate::steps) fn clear(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (FileStamp, String)>> {
-        self.0.lock()
-    }
-}
+pub(in crate::steps) type DigestCache = FileCache<String>;
 
 /// The installed software and the staged package, compared to plan an upgrade's file operations.
 #[derive(Debug)]
@@ -304,18 +292,9 @@ impl DiffInput<'_> {
         // Compare by the faster BLAKE3 if that digest of the same content is known.
         let blake3 = self.quick.get(sha256);
         let expected = blake3.unwrap_or(sha256);
-        let stamp = FileStamp::from_metadata(metadata);
-        if let Some((_, cached)) =
-            self.hashed.lock().get(file).filter(|(cached_stamp, _)| *cached_stamp == stamp)
-        {
-            return Ok(cached == expected);
-        }
-
         let hash = if blake3.is_some() { blake3_file } else { hash_file };
-        let (digest, _) = hash(self.disk, file, self.control)?;
-        let is_same = digest == *expected;
-        self.hashed.lock().insert(file.to_owned(), (stamp, digest));
-        Ok(is_same)
+        let read = || hash(self.disk, file, self.control).map(|(digest, _)| digest);
+        Ok(self.hashed.get_or_read(file, metadata, read)? == *expected)
     }
 
     /// Handles files that are not in the new package: those of the old one are retired, others are
