@@ -11,8 +11,9 @@ use tonic_prost::ProstCodec;
 /// The initial size of a buffer; it grows for a larger message.
 const FIRST_BYTES: usize = 256;
 
-/// Messages that are ready are batched up to this size, as in tonic.
-const TOGETHER_BYTES: usize = 32 << 10;
+/// Messages that are ready are batched up to this size. A stream keeps the buffer of its largest
+/// batch, which for a watcher is the rollout's history.
+const TOGETHER_BYTES: usize = 2 << 10;
 
 /// A prost codec with small buffers, which encodes `T` and decodes `U`.
 #[derive(Debug)]
