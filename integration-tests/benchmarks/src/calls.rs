@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use grayfin_proto::{MESSAGE_MAX, tls::certificate_files::TlsFiles, v1::Empty};
@@ -23,6 +23,9 @@ pub(super) const FACTOR: u64 = 10;
 
 /// Each call is made so often; the median counts.
 const ROUNDS: usize = 5;
+
+/// The coordinator keeps a rendered page for a second after its last viewer.
+const PAGE_CACHE_EXPIRY: Duration = Duration::from_millis(1_200);
 
 /// The figure of each call, by its name.
 pub(super) type Timings = Vec<(String, Figure)>;
@@ -90,7 +93,8 @@ impl Caller {
         let pages = ["", "rollouts", &format!("cluster/{cluster}"), &format!("rollout/{rollout}")];
         for language in LANGUAGES {
             let urls = pages.map(|page| format!("{site}/{page}?lang={language}"));
-            let time = median_time(async || fetch_pages(&urls, &cookie).await).await?;
+            let fetch = async || fetch_pages(&urls, &cookie).await;
+            let time = median_time_after(PAGE_CACHE_EXPIRY, fetch).await?;
             timings.push((format!("web UI, {language}"), time));
         }
 
@@ -137,8 +141,17 @@ async fn fetch_pages(urls: &[String], cookie: &str) -> anyhow::Result<()> {
 pub(super) async fn median_time(
     call: impl AsyncFn() -> anyhow::Result<()>,
 ) -> anyhow::Result<Figure> {
+    median_time_after(Duration::ZERO, call).await
+}
+
+/// The `pause` before each call is not counted.
+async fn median_time_after(
+    pause: Duration,
+    call: impl AsyncFn() -> anyhow::Result<()>,
+) -> anyhow::Result<Figure> {
     let mut times = Vec::new();
     for _ in 0..ROUNDS {
+        tokio::time::sleep(pause).await;
         let started_at = Instant::now();
         call().await?;
         times.push(started_at.elapsed());

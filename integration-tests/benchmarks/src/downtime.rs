@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use anyhow::Context;
 use standin::config::Role;
 
+use super::failover::{self, DurationOf, Failover};
 use super::table::Samples;
 use lab_harness::Lab;
 use lab_harness::observer::Report;
@@ -37,7 +38,10 @@ impl HostRole {
 
 /// How long hosts were down, in milliseconds.
 #[derive(Debug, Default)]
-pub(super) struct Downtimes(Vec<(HostRole, u64)>);
+pub(super) struct Downtimes {
+    hosts: Vec<(HostRole, u64)>,
+    failovers: Vec<Failover>,
+}
 
 impl Downtimes {
     /// Observes the hosts while `operation` restarts each of them, the leader's last.
@@ -46,24 +50,30 @@ impl Downtimes {
         lab: &Lab,
         operation: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
-        let leader = lab.leader(lab.cluster()).await?.host;
+        let leader = lab.leader(lab.cluster()).await?;
         let observer = lab.observer()?;
-        let output = operation.await?;
+        let (output, failover) = tokio::try_join!(operation, failover::measure(lab, leader))?;
         let report = observer.stop();
 
+        self.failovers.push(failover);
         for host in &lab.topology().hosts {
-            let role = if host.number == leader { HostRole::Leader } else { HostRole::Follower };
-            self.0.extend(host_downtime_ms(lab, &report, host.number).map(|ms| (role, ms)));
+            let role =
+                if host.number == leader.host { HostRole::Leader } else { HostRole::Follower };
+            self.hosts.extend(host_downtime_ms(lab, &report, host.number).map(|ms| (role, ms)));
         }
         Ok(output)
     }
 
     pub(super) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.hosts.is_empty()
     }
 
     pub(super) fn samples(&self, role: HostRole) -> Samples {
-        self.0.iter().filter(|(it, _)| *it == role).map(|(_, ms)| *ms).collect()
+        self.hosts.iter().filter(|(it, _)| *it == role).map(|(_, ms)| *ms).collect()
+    }
+
+    pub(super) fn failover_samples(&self, part: DurationOf) -> Samples {
+        self.failovers.iter().map(part).collect()
     }
 }
 

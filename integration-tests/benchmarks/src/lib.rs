@@ -21,6 +21,7 @@
 
 mod calls;
 mod downtime;
+mod failover;
 mod files;
 mod footprint;
 pub mod group;
@@ -69,7 +70,7 @@ pub enum Part {
     Down,
     /// The same at the documented times, with two rollouts: some 7 minutes.
     DownDocumented,
-    /// The same with packages as small as those of DolphinDB 2.00.9: some 5 minutes.
+    /// The same with five rollouts, and packages as small as those of DolphinDB 2.00.9: some 12 minutes.
     DownSmallPackage,
     /// A host agent's memory, processor time and ledger: some 3 minutes.
     Footprint,
@@ -290,11 +291,7 @@ async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> 
         Part::DownDocumented => {
             Box::pin(in_own_lab(&arguments.at_documented_times(), folder, measure_downtime)).await
         }
-        Part::DownSmallPackage => {
-            let small =
-                Arguments { package_mib: SMALL_PACKAGE_MIB, ..arguments.at_documented_times() };
-            Box::pin(in_own_lab(&small, folder, measure_downtime)).await
-        }
+        Part::DownSmallPackage => Box::pin(measure_small_package(arguments)).await,
         Part::LargeCluster
         | Part::Hosts
         | Part::Plans
@@ -304,12 +301,32 @@ async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> 
     }
 }
 
+/// Takes two labs: one has too few releases for ten hosts of followers.
+async fn measure_small_package(arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
+    let second = Arguments { package_mib: SMALL_PACKAGE_MIB, ..arguments.at_documented_times() };
+    let first = Arguments { rollouts: arguments.rollouts, ..second.clone() };
+    let mut measured = rollouts::Measurements::default();
+    let both = async {
+        for arguments in [&first, &second] {
+            let folder = scratch_dir(arguments.scale.dir.as_deref())?;
+            let rounds = async |lab: &Lab, arguments: &Arguments| {
+                let upgrades = rollouts::prepare(lab, arguments).await?;
+                measured.add_rounds(lab, arguments, &upgrades).await
+            };
+            Box::pin(in_own_lab(arguments, folder, rounds)).await?;
+        }
+        Ok(())
+    };
+    let outcome = both.await;
+    measured.report(&first, "", outcome)
+}
+
 /// Measures something in a lab. If that fails, the lab's files stay.
-async fn in_own_lab(
+async fn in_own_lab<T>(
     arguments: &Arguments,
     folder: TempDir,
-    measure: impl AsyncFnOnce(&Lab, &Arguments) -> anyhow::Result<Vec<Row>>,
-) -> anyhow::Result<Vec<Row>> {
+    measure: impl AsyncFnOnce(&Lab, &Arguments) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let (place, options) = (folder.path().join("lab"), options(arguments)?);
     let lab = Box::pin(Lab::up(&place, &options)).await?;
     let measured = measure(&lab, arguments).await;

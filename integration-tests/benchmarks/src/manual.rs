@@ -156,7 +156,7 @@ fn copy_all(folders: &[PathBuf], to: &std::path::Path) -> anyhow::Result<u64> {
     Ok(millis(begun.elapsed()))
 }
 
-fn processes(lab: &Lab, nodes: &[&Node]) -> anyhow::Result<Vec<ProcessId>> {
+pub(super) fn processes(lab: &Lab, nodes: &[&Node]) -> anyhow::Result<Vec<ProcessId>> {
     let mut found = Vec::new();
     for node in nodes {
         found.extend(lab.node(node.alias())?.processes());
@@ -176,7 +176,7 @@ async fn is_responding(node: &Node) -> bool {
     Ddb::for_address(node.site.address()).as_guest().text("version()").await.is_ok()
 }
 
-async fn is_ready(node: &Node) -> bool {
+pub(super) async fn is_ready(node: &Node) -> bool {
     let asked = Ddb::for_address(node.site.address()).eval("isDataNodeInitialized()").await;
     asked.is_ok_and(|value| value.as_bool() == Some(true))
 }

@@ -4,10 +4,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use grayfin_types::{events::Event, rollout::RolloutState, step::Step};
 
 use super::downtime::{Downtimes, HostRole};
+use super::failover::{DurationOf, FAILOVER_PARTS};
 use super::idle;
 use super::manual::{self, HostTimings};
 use super::table::{Goal, Row, Samples};
@@ -26,7 +27,7 @@ pub(super) const CONSENTS: [&str; 4] =
 
 /// The measurements of several rollouts.
 #[derive(Debug, Default)]
-struct Measurements {
+pub(super) struct Measurements {
     turns: Vec<HostTimeline>,
     /// How long hosts were down in them.
     upgrade_downtimes: Downtimes,
@@ -67,53 +68,84 @@ impl ManualRuns {
 
 /// Upgrades a lab from release to release; in the second half of the rollouts its data nodes have more metadata.
 pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
-    let (first, targets) = releases(arguments)?;
-    let versions: Vec<&str> = [&first].into_iter().chain(&targets).map(String::as_str).collect();
-    tokio::task::block_in_place(|| large_packages::enlarge(lab, &versions, arguments.package_mib))?;
-    let upgrades: Vec<&[&str]> = versions.windows(2).collect();
-    let light = if arguments.metadata_mib > 0 { targets.len().div_ceil(2) } else { targets.len() };
+    let upgrades = prepare(lab, arguments).await?;
+    let light =
+        if arguments.metadata_mib > 0 { upgrades.len().div_ceil(2) } else { upgrades.len() };
     let (light, heavy) = upgrades.split_at(light);
-    let what = format!(
-        "package of {} MiB, documented times × {}",
-        arguments.package_mib, arguments.time_scale
-    );
-    let mut rows = measure_rollouts(lab, arguments, light, &what).await?;
+
+    let mut measured = Measurements::default();
+    let outcome = measured.add_rounds(lab, arguments, light).await;
+    let mut rows = measured.report(arguments, "", outcome)?;
     if !heavy.is_empty() {
         downtime::add_metadata(lab, arguments.metadata_mib)?;
-        let what = format!("{what}, {} MiB of metadata more", arguments.metadata_mib);
-        rows.extend(measure_rollouts(lab, arguments, heavy, &what).await?);
+        let mut measured = Measurements::default();
+        let outcome = measured.add_rounds(lab, arguments, heavy).await;
+        let suffix = format!(", {} MiB of metadata more", arguments.metadata_mib);
+        rows.extend(measured.report(arguments, &suffix, outcome)?);
     }
     Ok(rows)
 }
 
-/// Measures several rollouts, each from one version to another, and prints the results, even if one fails.
-async fn measure_rollouts(
-    lab: &Lab,
-    arguments: &Arguments,
-    upgrades: &[&[&str]],
-    what: &str,
-) -> anyhow::Result<Vec<Row>> {
-    let (mut measured, mut failed) = (Measurements::default(), None);
-    for upgrade in upgrades {
-        let [from, to] = upgrade else { bail!("an upgrade has two versions") };
-        let one = Box::pin(measured.measure_round(lab, arguments, from, to)).await;
-        if let Err(error) = one.with_context(|| format!("{what}, {to}")) {
-            failed = Some(error);
-            break;
-        }
-    }
-    if measured.upgrade_downtimes.is_empty() {
-        return Err(failed.unwrap_or_else(|| anyhow!("{what}: nobody saw a host down")));
-    }
-
-    let rows = HostRole::ALL.into_iter().flat_map(|role| measured.rows(arguments, role, what));
-    let rows = Vec::from_iter(rows);
-    rows.iter().for_each(Row::print);
-    print_summary(arguments, &measured);
-    failed.map_or(Ok(rows), Err)
+/// Enlarges the packages, and creates the table that a failover is measured on. Returns each upgrade's two versions.
+pub(super) async fn prepare(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<[String; 2]>> {
+    let (first, targets) = releases(arguments)?;
+    let versions: Vec<&str> = [&first].into_iter().chain(&targets).map(String::as_str).collect();
+    drop(lab.write_rows().await?);
+    tokio::task::block_in_place(|| large_packages::enlarge(lab, &versions, arguments.package_mib))?;
+    Ok(versions.array_windows().map(|pair| pair.map(str::to_owned)).collect())
 }
 
 impl Measurements {
+    pub(super) async fn add_rounds(
+        &mut self,
+        lab: &Lab,
+        arguments: &Arguments,
+        upgrades: &[[String; 2]],
+    ) -> anyhow::Result<()> {
+        for [from, to] in upgrades {
+            let round = Box::pin(self.measure_round(lab, arguments, from, to)).await;
+            round.with_context(|| format!("the upgrade to {to}"))?;
+        }
+        Ok(())
+    }
+
+    /// Prints the results, even if the `outcome` of the last round is a failure.
+    pub(super) fn report(
+        &self,
+        arguments: &Arguments,
+        suffix: &str,
+        outcome: anyhow::Result<()>,
+    ) -> anyhow::Result<Vec<Row>> {
+        let setting = format!(
+            "package of {} MiB, documented times × {}{suffix}",
+            arguments.package_mib, arguments.time_scale
+        );
+        if self.upgrade_downtimes.is_empty() {
+            outcome?;
+            bail!("{setting}: nobody saw a host down");
+        }
+
+        let rows = HostRole::ALL.into_iter().flat_map(|role| self.rows(arguments, role, &setting));
+        let mut rows = Vec::from_iter(rows);
+        if arguments.time_scale >= DOCUMENTED {
+            rows.extend(self.failover_rows(&setting));
+        }
+        rows.iter().for_each(Row::print);
+        print_summary(arguments, self);
+        outcome.map(|()| rows)
+    }
+
+    fn failover_rows(&self, setting: &str) -> [Row; 2] {
+        let row = |what: &str, part: DurationOf| {
+            let median = |downtimes: &Downtimes| downtimes.failover_samples(part).median_ms();
+            Row::new(format!("{what}, {setting}"), median(&self.upgrade_downtimes))
+                .with_baseline("only restarted", Some(median(&self.restarting.downtimes)))
+                .with_baseline("with `upgrade.sh`", Some(median(&self.upgrading.downtimes)))
+                .with_goal(Goal::Times(1.1))
+        };
+        FAILOVER_PARTS.map(|(what, part)| row(what, part))
+    }
+
     /// The downtime of the hosts with one role.
     fn rows(&self, arguments: &Arguments, role: HostRole, setting: &str) -> Vec<Row> {
         let median = |downtimes: &Downtimes| downtimes.samples(role).median_ms();
@@ -129,6 +161,12 @@ impl Measurements {
         // Only at the documented times does a restart take what it takes.
         if arguments.time_scale < DOCUMENTED {
             return vec![beside_restart(beside_script)];
+        }
+
+        // The leader's host waits for an election, which varies by more than the ways differ.
+        if role == HostRole::Leader {
+            let script = Some(median(&self.upgrading.downtimes));
+            return vec![beside_restart(upgrade).with_baseline("with `upgrade.sh`", script)];
         }
 
         let restart = Row::new(format!("{what}, in a restart"), median(&self.restart_downtimes))
@@ -249,6 +287,10 @@ fn print_summary(arguments: &Arguments, measured: &Measurements) {
         print_line(&measured.upgrade_downtimes.samples(role).line(&name));
         print_line(&measured.upgrading.downtimes.samples(role).line("  with `upgrade.sh`"));
         print_line(&measured.restarting.downtimes.samples(role).line("  only restarted"));
+    }
+    for (name, part) in FAILOVER_PARTS {
+        print_line(&measured.upgrade_downtimes.failover_samples(part).line(name));
+        print_line(&measured.restarting.downtimes.failover_samples(part).line("  only restarted"));
     }
 
     let turns = &measured.turns;

@@ -55,7 +55,8 @@ pub(super) async fn measure(
     let rows = vec![
         compare(format!("{delay}, median"), |it| it.delays.median_ms()).with_goal(reference::GOAL),
         compare(format!("{delay}, p99"), |it| ms(it.delays.percentile(99))),
-        compare(format!("{server}, resident"), |it| it.memory).with_goal(reference::GOAL),
+        compare(format!("{server}, resident"), |it| it.resident).with_goal(reference::GOAL),
+        compare(format!("{server}, anonymous"), |it| it.anonymous).with_goal(reference::GOAL),
         compare(format!("{server}, processor time for all events"), |it| it.cpu_time)
             .with_goal(reference::GOAL),
     ];
@@ -67,7 +68,9 @@ struct WatchFigures {
     /// From each request until the last watcher has its event.
     delays: Samples,
     cpu_time: Figure,
-    memory: Figure,
+    resident: Figure,
+    /// Without the pages of the program's file.
+    anonymous: Figure,
     recording: Recording,
 }
 
@@ -176,6 +179,8 @@ async fn measure_watchers(
     }
 
     let cpu_time = ms(idle::cpu_time_ms(site.process()?)? - cpu_before);
-    let memory = kib(idle::watch_one(site.process()?, QUIET).await?.memory.resident);
-    Ok(WatchFigures { delays: times.into_iter().collect(), cpu_time, memory, recording })
+    let memory = idle::watch_one(site.process()?, QUIET).await?.memory;
+    let (resident, anonymous) = (kib(memory.resident), kib(memory.anonymous));
+    let delays = times.into_iter().collect();
+    Ok(WatchFigures { delays, cpu_time, resident, anonymous, recording })
 }
