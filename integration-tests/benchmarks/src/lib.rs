@@ -70,7 +70,7 @@ pub enum Part {
     Down,
     /// The same at the documented times, with two rollouts: some 7 minutes.
     DownDocumented,
-    /// The same with five rollouts, and packages as small as those of DolphinDB 2.00.9: some 12 minutes.
+    /// The same with five rollouts, and packages as small as those of DolphinDB 2.00.9: some 10 minutes.
     DownSmallPackage,
     /// A host agent's memory, processor time and ledger: some 3 minutes.
     Footprint,
@@ -133,9 +133,7 @@ impl Part {
 
 /// What is measured.
 #[derive(Debug, Clone, clap::Parser)]
-#[command(
-    about = "Measures what Grayfin costs beside other ways to do the same, in some 45 minutes"
-)]
+#[command(about = "Measures what Grayfin costs beside other ways to do the same, in about an hour")]
 pub struct Arguments {
     /// Rollouts, each over three hosts; at most one for each release after the first of its line.
     #[arg(long, default_value_t = 3)]
