@@ -18,7 +18,7 @@ use grayfin_types::Code;
 
 use crate::{
     backup::Backup,
-    files::{PathExt, decode_path, display_path, volumes::nested_mounts},
+    files::{self, PathExt, decode_path, display_path, volumes::nested_mounts},
     host::state_dirs::BackupSource,
     packages::OLD_PREFIX,
     packages::{
@@ -173,7 +173,8 @@ fn old_package_names(
     let Ok(file) = packages::find(&ctx.installation().package_dir, from) else {
         return Ok(None);
     };
-    let Ok(metadata) = file.path.stat() else { return Ok(None) };
+    let metadata = file.path.stat().map_err(files::Error::with_context("inspect", &file.path));
+    let metadata = metadata.map_err(|e| package_error(ctx, &e.into()))?;
     let list = || packages::list_names(&*host.disk, &file.path);
     // A damaged old package only means that less is known.
     match host.old_names.get_or_read(&file.path, &metadata, list) {
