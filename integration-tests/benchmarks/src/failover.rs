@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use grayfin_types::text::millis;
 use standin::config::Role;
 
-use super::manual::{is_ready, processes};
+use super::manual::{is_ready, poll_until, processes};
 use lab_harness::Lab;
 use lab_harness::ddb::Ddb;
 use lab_harness::load::{WRITE, run_on_any};
@@ -42,30 +42,33 @@ pub(super) async fn measure(lab: &Lab, leader: &Node) -> anyhow::Result<Failover
     let have_exited = |all: &[ProcessId]| !all.iter().any(|process| process.is_alive());
     let data_nodes = lab.data_nodes()?;
 
-    poll_until(async || have_exited(&old_leader) || have_exited(&old_workers)).await;
+    let has_begun = || async { have_exited(&old_leader) || have_exited(&old_workers) };
+    poll_until("the turn of the leader's host", POLL_INTERVAL, has_begun).await?;
     let is_back = AtomicBool::new(false);
     let comeback = async {
-        poll_until(async || have_exited(&old_leader) && have_exited(&old_workers)).await;
-        poll_until(async || has_leader(lab).await).await;
+        let is_down = || async { have_exited(&old_leader) && have_exited(&old_workers) };
+        poll_until("its nodes to end", POLL_INTERVAL, is_down).await?;
+        poll_until("a new leader", POLL_INTERVAL, || has_leader(lab)).await?;
         let elected_at = Instant::now();
         for node in &workers {
-            poll_until(async || is_ready(node).await).await;
+            poll_until("a node to be ready", POLL_INTERVAL, || is_ready(node)).await?;
         }
         is_back.store(true, Ordering::Relaxed);
-        elected_at.elapsed()
+        anyhow::Ok(elected_at.elapsed())
     };
     let writes = async {
         let (mut written_at, mut longest_gap) = (Instant::now(), Duration::ZERO);
         while !is_back.load(Ordering::Relaxed) {
             tokio::time::sleep(POLL_INTERVAL).await;
-            poll_until(async || run_on_any(&data_nodes, WRITE).await.is_ok()).await;
+            let write = || async { run_on_any(&data_nodes, WRITE).await.is_ok() };
+            poll_until("a write", POLL_INTERVAL, write).await?;
             longest_gap = longest_gap.max(written_at.elapsed());
             written_at = Instant::now();
         }
-        longest_gap
+        Ok(longest_gap)
     };
 
-    let (after_election, write_gap) = tokio::join!(comeback, writes);
+    let (after_election, write_gap) = tokio::try_join!(comeback, writes)?;
     Ok(Failover { after_election_ms: millis(after_election), write_gap_ms: millis(write_gap) })
 }
 
@@ -78,10 +81,4 @@ async fn has_leader(lab: &Lab) -> bool {
         }
     }
     false
-}
-
-async fn poll_until(condition: impl AsyncFn() -> bool) {
-    while !condition().await {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }

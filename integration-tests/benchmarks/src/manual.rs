@@ -90,14 +90,14 @@ async fn restart(lab: &Lab, host: u8, version: Option<&str>) -> anyhow::Result<H
     let begun = Instant::now();
     for node in &controlling {
         lab.start_node(node).await?;
-        poll_until("a node to answer", || is_responding(node)).await?;
+        poll_until("a node to answer", LOOK, || is_responding(node)).await?;
     }
-    poll_until("the leader to take the order", || async {
+    poll_until("the leader to take the order", LOOK, || async {
         call_on_leader(lab, "startDataNode", &working).await.is_ok()
     })
     .await?;
     for node in &working {
-        poll_until("a node to be ready", || is_ready(node)).await?;
+        poll_until("a node to be ready", LOOK, || is_ready(node)).await?;
     }
     let start_ms = millis(begun.elapsed());
 
@@ -182,18 +182,25 @@ pub(super) async fn is_ready(node: &Node) -> bool {
 }
 
 async fn wait_exited(processes: &[ProcessId]) -> anyhow::Result<()> {
-    poll_until("processes to end", || async { !processes.iter().any(|process| process.is_alive()) })
-        .await
+    poll_until("processes to end", LOOK, || async {
+        !processes.iter().any(|process| process.is_alive())
+    })
+    .await
 }
 
-async fn poll_until<F>(what: &str, mut look: impl FnMut() -> F) -> anyhow::Result<()>
+/// Keeps its interval, which `wait::until` would stretch and so add to the result.
+pub(super) async fn poll_until<F>(
+    what: &str,
+    interval: Duration,
+    mut look: impl FnMut() -> F,
+) -> anyhow::Result<()>
 where
     F: Future<Output = bool>,
 {
     let begun = Instant::now();
     while !look().await {
         anyhow::ensure!(begun.elapsed() < LIMIT, "waited {LIMIT:?} for {what}");
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(interval).await;
     }
     Ok(())
 }
