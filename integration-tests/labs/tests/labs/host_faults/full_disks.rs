@@ -27,14 +27,28 @@ fn beside(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(server.parent().map(PathBuf::from).unwrap_or(server))
 }
 
-/// Boots a host with its installation on a volume that has room for two more of the kind.
+/// Reboots a host with its installation on a volume that has room for two more of the kind. Starts
+/// nothing.
 async fn boot_on_a_volume(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let (name, folder) = (lab.host(host)?.name.clone(), beside(lab, host)?);
     lab.kill(&Target::Host(host)).await?;
     lab.switch_on(&name).await?;
     let size = lab.shell(host, &format!("du -sk {} | cut -f1", folder.display())).await?;
     let kib: u64 = size.trim().parse()?;
-    lab.mount_small_volume(host, &folder, kib * 3 + (64 << 10)).await?;
+    lab.mount_small_volume(host, &folder, kib * 3 + (64 << 10)).await
+}
+
+/// Leaves the nodes' data on the large disk under that volume. A running controller exits when it
+/// cannot write its log.
+async fn keep_data_off_the_volume(lab: &Lab, host: u8) -> anyhow::Result<()> {
+    let volume = beside(lab, host)?;
+    let data = lab.paths().work(&lab.host(host)?.name, lab.cluster()).join("data");
+    let original = volume.with_added_extension("under").join(data.strip_prefix(&volume)?);
+    let command = format!("mount --bind {} {}", original.display(), data.display());
+    lab.shell(host, &command).await.map(drop)
+}
+
+async fn start_host(lab: &Lab, host: u8) -> anyhow::Result<()> {
     lab.restart(&Target::Agent(host)).await?;
     lab.start_nodes(host).await
 }
@@ -128,6 +142,8 @@ async fn a_full_disk_at_unpacking_or_under_the_ledger_of_a_lock_leaves_nothing_h
     suite::in_lab(&options, async |lab| {
         let hosts = lab.host_order().await?;
         boot_on_a_volume(lab, hosts[0]).await?;
+        keep_data_off_the_volume(lab, hosts[0]).await?;
+        start_host(lab, hosts[0]).await?;
         // Which one leads has changed with it, perhaps.
         let hosts = {
             let mut order = lab.host_order().await?;
@@ -168,6 +184,7 @@ async fn an_installation_that_fills_up_while_its_host_is_down_blames_no_version(
         let host = lab.host_order().await?[0];
         let volume = beside(lab, host)?;
         boot_on_a_volume(lab, host).await?;
+        start_host(lab, host).await?;
         let places = "act.execute.upgrade.before,act.execute.start.before";
         lab.kill(&Target::Agent(host)).await?;
         lab.restart_agent_with_stops(host, &[places.to_owned()]).await?;
