@@ -534,7 +534,10 @@ impl Writer {
         let journal = Arc::clone(&self.journal);
         let append_task = tokio::task::spawn_blocking(move || journal.lock().append(&entry));
         self.last_group = Instant::now();
-        match append_task.await {
+        self.shared.state().journaling_since = Some(self.last_group);
+        let outcome = append_task.await;
+        self.shared.state().journaling_since = None;
+        match outcome {
             Ok(Ok(())) => {
                 self.shared.state().tally.planned = planned;
                 Ok(())

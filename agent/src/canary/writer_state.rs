@@ -13,7 +13,7 @@ use grayfin_proto::util::clock::wall_ms;
 use grayfin_types::{
     CanaryState, HostId,
     rollout::{CanaryStatus, EngineRows},
-    serving::WriterProgress,
+    serving::{ACK_TIMEOUT_MS, WriterProgress},
     text::millis,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -50,7 +50,10 @@ pub(super) struct WriterState {
     pub(super) in_flight: u64,
     /// Why no row is acknowledged at the moment; the next acknowledgement clears it.
     problem: Option<String>,
-    started: Instant,
+    /// Like `last_ack`, for the wait for the first acknowledgement.
+    started: (Instant, u64),
+    /// When the pending write to the journal began.
+    pub(super) journaling_since: Option<Instant>,
     /// The writer has failed permanently.
     broken: bool,
     /// The table is missing, and DolphinDB refuses to create it.
@@ -78,13 +81,13 @@ impl SharedWriterState {
 
         let is_resumed = tally.acked.count() > 0;
         let last_ack = is_resumed.then(|| (Instant::now(), 0));
-        let started = Instant::now();
         let state = WriterState {
             tally,
             last_ack,
             in_flight: 0,
             problem: None,
-            started,
+            started: (Instant::now(), 0),
+            journaling_since: None,
             broken: false,
             without_table: false,
             table_vanished: false,
@@ -102,9 +105,13 @@ impl SharedWriterState {
 
     /// The time since the last acknowledgement, excluding the writer's own outages and idle waits.
     pub(super) fn gap_ms(&self, state: &WriterState) -> Option<u64> {
-        let (acked_at, stalled_before_ms) = state.last_ack.filter(|_| !state.resting)?;
+        let last_ack = state.last_ack.filter(|_| !state.resting)?;
+        Some(self.running_ms_since(last_ack).saturating_sub(state.probe_ms))
+    }
+
+    fn running_ms_since(&self, (at, stalled_before_ms): (Instant, u64)) -> u64 {
         let stalled_ms = self.stalled_ms.load(Ordering::Relaxed).saturating_sub(stalled_before_ms);
-        Some(millis(acked_at.elapsed()).saturating_sub(stalled_ms).saturating_sub(state.probe_ms))
+        millis(at.elapsed()).saturating_sub(stalled_ms)
     }
 
     pub(super) fn status(&self) -> CanaryStatus {
@@ -113,21 +120,28 @@ impl SharedWriterState {
         let gap = self.gap_ms(&state);
         tally.record_gap(gap.unwrap_or(0));
 
-        let since_ack = state.last_ack.map_or(state.started, |(at, _)| at).elapsed();
+        let wait_start = state.last_ack.unwrap_or(state.started);
         let progress = WriterProgress {
-            ack_wait_ms: if state.resting { 0 } else { millis(since_ack) },
+            ack_wait_ms: if state.resting { 0 } else { millis(wait_start.0.elapsed()) },
             has_written: state.last_ack.is_some(),
             is_idle: state.idle,
         };
         let state_name = if state.broken { CanaryState::Failed } else { progress.state() };
+        // The database is blamed only for the time in which the writer waited for it.
+        let is_stalled = progress.state() == CanaryState::Failed
+            && self.running_ms_since(wait_start) <= ACK_TIMEOUT_MS;
+        let stall = is_stalled.then_some(match state.journaling_since {
+            Some(_) => "the disk with the canary's journal does not answer",
+            None => "the canary's writer has stalled",
+        });
 
         let status = tally.status(state_name);
         let unknown = status.unknown.saturating_sub(state.in_flight);
         CanaryStatus {
             unknown,
-            problem: state.problem.clone(),
+            problem: state.problem.clone().or_else(|| stall.map(str::to_owned)),
             table_vanished: state.table_vanished,
-            writer_broken: state.broken,
+            writer_broken: state.broken || is_stalled,
             ..status
         }
     }
@@ -171,7 +185,7 @@ impl SharedWriterState {
         let stalled_ms = self.stalled_ms.load(Ordering::Relaxed);
         let mut state = self.state();
         state.resting = false;
-        state.started = now;
+        state.started = (now, stalled_ms);
         state.last_ack = state.last_ack.map(|_| (now, stalled_ms));
     }
 
@@ -198,13 +212,18 @@ impl SharedWriterState {
     }
 }
 
-/// Detects stalls of this process: stopped, starved, or its machine suspended.
+/// Detects stalls of the writer: its journal's disk hangs, or its process is stopped or starved, or
+/// its machine suspended.
 pub(super) async fn detect_stalls(shared: Arc<SharedWriterState>) {
     loop {
         let started_at = Instant::now();
         tokio::time::sleep(STALL_CHECK_INTERVAL).await;
         let delay = started_at.elapsed().saturating_sub(STALL_CHECK_INTERVAL);
-        if delay > LATE {
+        let journal_wait = shared.state().journaling_since.map(|since| since.elapsed());
+        if let Some(wait) = journal_wait.filter(|wait| *wait > LATE) {
+            shared.stalled_ms.fetch_add(millis(started_at.elapsed()), Ordering::Relaxed);
+            shared.state().tally.record_outage(millis(wait));
+        } else if delay > LATE {
             shared.stalled_ms.fetch_add(millis(delay), Ordering::Relaxed);
             shared.state().tally.record_outage(millis(delay));
         }
@@ -275,13 +294,49 @@ mod tests {
     use super::*;
     use crate::canary::journal::Journal;
 
-    #[tokio::test]
-    async fn only_the_first_row_and_the_first_after_a_problem_are_news() {
+    fn new_writer() -> SharedWriterState {
         let dir = tempfile::tempdir().unwrap();
         let spec = CanarySpec::New { rows_per_second: 50 };
         let order = CanaryOrder::new(grayfin_types::RolloutId::new("r1").unwrap(), 1, spec);
-        let (_, told) = Journal::open(&dir.path().join("j"), &order, "").unwrap();
-        let shown = SharedWriterState::new(&told, Arc::default());
+        let (_, contents) = Journal::open(&dir.path().join("j"), &order, "").unwrap();
+        SharedWriterState::new(&contents, Arc::default())
+    }
+
+    #[test]
+    fn the_database_is_blamed_only_for_the_time_in_which_the_writer_waited_for_it() {
+        let writer = new_writer();
+        let minute_ago = Instant::now().checked_sub(Duration::from_mins(1)).unwrap();
+        writer.state().last_ack = Some((minute_ago, 0));
+        let status = writer.status();
+        assert_eq!(status.write_problem(), Some("an insert gets no answer"));
+        assert!(!status.writer_broken);
+
+        writer.stalled_ms.store(120_000, Ordering::Relaxed);
+        let status = writer.status();
+        assert_eq!((&status.state, status.writer_broken), (&CanaryState::Failed, true));
+        assert_eq!(status.write_problem(), Some("the canary's writer has stalled"));
+
+        writer.state().journaling_since = Some(minute_ago);
+        assert!(writer.status().problem.unwrap().contains("journal does not answer"));
+    }
+
+    #[tokio::test]
+    async fn a_journal_that_hangs_is_an_outage_of_the_writer() {
+        let writer = Arc::new(new_writer());
+        writer.state().journaling_since = Instant::now().checked_sub(Duration::from_mins(1));
+        let detector = tokio::spawn(detect_stalls(Arc::clone(&writer)));
+        while writer.status().writer_outage_ms == 0 {
+            assert!(writer.state().started.0.elapsed() < Duration::from_mins(1));
+            tokio::time::sleep(STALL_CHECK_INTERVAL).await;
+        }
+        detector.abort();
+        assert!(writer.status().writer_outage_ms >= 60_000);
+        assert!(writer.stalled_ms.load(Ordering::Relaxed) > 0);
+    }
+
+    #[tokio::test]
+    async fn only_the_first_row_and_the_first_after_a_problem_are_news() {
+        let shown = new_writer();
         let changed = async || tokio::time::timeout(Duration::ZERO, shown.changed.notified()).await;
         let row = |from| {
             shown.record_ack(

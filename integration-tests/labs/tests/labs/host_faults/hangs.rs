@@ -154,6 +154,14 @@ async fn a_ledger_that_hangs_costs_no_link_and_lets_no_host_go_down() {
         lab.kill(&Target::Coordinator(1)).await?;
         lab.restart(&Target::Coordinator(1)).await?;
         asked_in_vain(lab, &id, name).await?;
+        // The canary's journal is on that disk too. That is no fault of the database.
+        let explanation = wait::until("`explain` to name the journal", NOTICE_LIMIT, || async {
+            let output = lab.cli(&["explain", &id]).await.map_err(|e| format!("{e:#}"))?.out;
+            if output.contains("journal") { Ok(output) } else { Err(output) }
+        })
+        .await?;
+        suite::print_line(&explanation);
+        ensure!(!explanation.contains("test writes fail"), "{explanation}");
         suite::ensure_untouched(&observer).await?;
         drop(hanging);
         lab.wait_state(&id, RolloutState::Succeeded).await.map(drop)
