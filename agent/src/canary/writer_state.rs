@@ -130,18 +130,23 @@ impl SharedWriterState {
         // The database is blamed only for the time in which the writer waited for it.
         let is_stalled = progress.state() == CanaryState::Failed
             && self.running_ms_since(wait_start) <= ACK_TIMEOUT_MS;
-        let stall = is_stalled.then_some(match state.journaling_since {
-            Some(_) => "the disk with the canary's journal does not answer",
-            None => "the canary's writer has stalled",
-        });
+        // No insert is tried while the journal hangs, so an earlier error says nothing about now.
+        let journal_hangs = state
+            .journaling_since
+            .is_some_and(|since| is_stalled || millis(since.elapsed()) > ACK_TIMEOUT_MS);
+        let problem = if journal_hangs {
+            Some("the disk with the canary's journal does not answer")
+        } else {
+            state.problem.as_deref().or(is_stalled.then_some("the canary's writer has stalled"))
+        };
 
         let status = tally.status(state_name);
         let unknown = status.unknown.saturating_sub(state.in_flight);
         CanaryStatus {
             unknown,
-            problem: state.problem.clone().or_else(|| stall.map(str::to_owned)),
+            problem: problem.map(str::to_owned),
             table_vanished: state.table_vanished,
-            writer_broken: state.broken || is_stalled,
+            writer_broken: state.broken || is_stalled || journal_hangs,
             ..status
         }
     }
@@ -318,6 +323,28 @@ mod tests {
 
         writer.state().journaling_since = Some(minute_ago);
         assert!(writer.status().problem.unwrap().contains("journal does not answer"));
+    }
+
+    #[test]
+    fn a_journal_that_hangs_outranks_an_earlier_error_of_the_database() {
+        let seconds_ago = |seconds| Instant::now().checked_sub(Duration::from_secs(seconds));
+        let writer = new_writer();
+        writer.state().last_ack = seconds_ago(100).map(|at| (at, 0));
+        writer.set_problem("connection refused".to_owned());
+        writer.state().journaling_since = seconds_ago(0);
+        let status = writer.status();
+        assert_eq!(
+            (status.write_problem(), status.writer_broken),
+            (Some("connection refused"), false)
+        );
+
+        for stalled_seconds in [50, 99] {
+            writer.stalled_ms.store(stalled_seconds * 1000, Ordering::Relaxed);
+            writer.state().journaling_since = seconds_ago(stalled_seconds);
+            let status = writer.status();
+            assert!(status.writer_broken, "{status:?}");
+            assert!(status.problem.unwrap().contains("journal does not answer"));
+        }
     }
 
     #[tokio::test]
