@@ -39,7 +39,8 @@ async fn controllers_that_hear_no_sigterm_are_named_first_and_killed_only_with_l
         lab.wait_ready(NEXT, &more).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(NEXT, &more).await?;
-        lab.ensure_eventual_success(&id, NEXT, observer).await?;
+        let seen = lab.ensure_eventual_success(&id, NEXT, observer).await?;
+        lab.ensure_stable_leader(&seen)?;
         // The leader ends by itself, and its host is the last.
         ensure!(outlived(lab)? == controllers.len() - 1, "{} were killed", outlived(lab)?);
         Ok(())
