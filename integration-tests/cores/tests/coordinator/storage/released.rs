@@ -35,7 +35,7 @@ use crate::{
 const PIN: &str = "GRAYFIN_PIN_RELEASE";
 
 /// Each has a directory.
-const FORMATS: [u8; 11] = [2, 8, 10, 11, 12, 13, 14, 15, 16, 17, 18];
+const FORMATS: [u8; 12] = [2, 8, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19];
 
 fn released_dir(format: u8) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/format-{format}"))
@@ -219,8 +219,9 @@ fn released_events_verify_until_a_byte_is_changed() {
     for format in FORMATS {
         let mut events = read_lines(format, "events.jsonl");
         event_log::verify(&events, &sha256).unwrap();
-        // Today's types do not have this field, and the hash still covers it.
-        events[0] = events[0].replace("\"late_stop_ms\":3", "\"late_stop_ms\":4");
+        // Today's types do not have `late_stop_ms`, and the hash still covers it.
+        let field = if format <= 18 { "\"late_stop_ms\":" } else { "\"bytes\":" };
+        events[0] = events[0].replace(field, &format!("{field}1"));
         event_log::verify(&events, &sha256).unwrap_err();
     }
 }
