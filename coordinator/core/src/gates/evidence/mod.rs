@@ -16,12 +16,13 @@ use grayfin_types::{
     caveats::{Caveats, SkipReason},
     reason::{CheckReport, Reason},
     rollout::RolloutState,
+    serving::ProbeResults,
 };
 
 use crate::{
     gates::{
         Findings, Gate, GateInput, GatePhase, Note,
-        new_version::serving::{Skipped, probed_nodes},
+        new_version::serving::{Skipped, probed_nodes, probing_reason},
     },
     state::workload::LossKind,
 };
@@ -163,6 +164,21 @@ fn verdict_due_ms(input: &GateInput<'_>) -> Option<u64> {
         let stage = input.view.stages.get(&rollout.id).filter(|_| rollout.all_ended())?;
         Some(stage.at_ms)
     })
+}
+
+/// Judges an upgraded node whose last probe has succeeded. A soak must not end between two failures
+/// of a fault that comes and goes, so it lasts until the earlier ones are forgotten.
+fn judge_success(
+    input: &GateInput<'_>,
+    gate: Gate,
+    node: &NodeAlias,
+    results: &ProbeResults,
+) -> EvidenceState {
+    if !results.failed_recently || soak_end_ms(input).is_none() {
+        return EvidenceState::Works;
+    }
+    let evidence = "a recent probe has failed, so it is probed for longer".to_owned();
+    EvidenceState::Suspect(probing_reason(input, gate, node.as_str(), evidence))
 }
 
 /// The same as [`assess`], but `--override canary` excuses a canary that does not write.

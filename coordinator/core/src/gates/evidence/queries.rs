@@ -7,7 +7,7 @@ use grayfin_types::{
 use crate::{
     gates::{
         Gate, GateInput,
-        evidence::{EvidenceState, Outcome, Reaction},
+        evidence::{EvidenceState, Outcome, Reaction, judge_success},
         new_version::serving::{
             ProbedNode, Skipped, failure_remedy, has_lasted, holds_back, probed_nodes,
             probing_reason,
@@ -48,7 +48,11 @@ fn unanswered(input: &GateInput<'_>, node: &NodeAlias) -> EvidenceState {
 
 fn judge(input: &GateInput<'_>, node: &ProbedNode<'_>, all: &[ProbedNode<'_>]) -> EvidenceState {
     if node.now.serves() {
-        return EvidenceState::Works;
+        return if node.upgraded {
+            judge_success(input, Gate::Serves, node.alias, node.now)
+        } else {
+            EvidenceState::Works
+        };
     }
     let Some(streak) = &node.now.failure else { return unanswered(input, node.alias) };
 

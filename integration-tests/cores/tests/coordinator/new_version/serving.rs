@@ -136,9 +136,9 @@ fn the_last_node_must_answer_because_it_did_before() {
 fn two_failures_in_a_row_and_an_outage_of_all_nodes_halt_nothing() {
     let mut calls = std::collections::BTreeMap::new();
     let mut world = started(&request(CANARY), move |node| {
-        let count = calls.entry(node.host.clone()).or_insert(0);
+        let count = calls.entry((node.spec.alias.clone(), node.version.clone())).or_insert(0);
         *count += 1;
-        FAST.filter(|_| *count % 4 < 2)
+        FAST.filter(|_| !matches!(*count, 2 | 3))
     });
     world.until_phase(3, HostPhase::Recovering);
     behave(&mut world, |_| None);

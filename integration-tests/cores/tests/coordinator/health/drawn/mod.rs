@@ -88,6 +88,14 @@ fn the_named_nights_keep_both_rules() {
     }
 }
 
+/// A soak ends between two failed probes; an election or a recovery delays the alarm for slowness.
+#[test]
+fn nights_that_once_failed_keep_both_rules() {
+    for offset in [22, 195, 227, 246, 260, 985] {
+        DrawnSite::new(Night::draw(1_799_546_471_000 + offset), false).play().unwrap();
+    }
+}
+
 #[test]
 fn an_election_in_a_halt_does_not_calm_the_screen_while_an_old_node_fails() {
     let faults = vec![Fault::steady(FaultKind::FailsQueries, "compute3", 30)];

@@ -3,7 +3,8 @@
 //! 1. Once a running node has failed its clients for 90 s of duty, an urgent notification says so,
 //!    and no screen says "can wait". Where that is excused, the screen says what is not checked.
 //!    In a wave's soak, the next wave waits. A fault that comes and goes has two minutes, and lets
-//!    no soak pass once it has come back. An upgraded node that is slow has three.
+//!    no soak pass once it has come back. An upgraded node that is slow has three, not counting
+//!    an election, nor for writes a recovery.
 //! 2. A run without halts or long pauses wakes nobody, and finishes: also with one brief fault, and
 //!    if all nodes are slow.
 
@@ -191,6 +192,9 @@ impl Oracle {
                 (*previous, *since_s) = (liability, site.elapsed_s);
             }
 
+            if fault.kind.is_slowness() && site.world.model.leader.is_none() {
+                *since_s = site.elapsed_s.min(*since_s + 1);
+            }
             let lasted_s = site.elapsed_s - *since_s;
             // An old node holds the next host instead of the soak, and its writes not for long.
             let has_gone_on = if is_upgraded(site, node_of(site, fault)) {
@@ -308,7 +312,9 @@ impl Oracle {
                     && self.first_lock_s.is_some_and(|lock_s| lock_s < fault.at_s)
                     && has_control(site, fault)
                     && (fault.kind == FaultKind::SlowQueries
-                        || (is_canary_running && !is_writer_idle(site)));
+                        || (is_canary_running
+                            && !is_writer_idle(site)
+                            && site.world.model.recovery_tasks == 0));
                 return if is_comparable && !do_probes_rest {
                     Liability::Owed
                 } else {
