@@ -24,14 +24,14 @@ const EXPIRY_MS: u64 = 60_000;
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Calls {
     pub(crate) sent: u64,
-    /// Those that the node's own fault has failed.
-    pub(crate) failed: u64,
+    /// When the node's own fault last failed one.
+    pub(crate) last_failed_ms: Option<u64>,
 }
 
 impl Calls {
-    fn count(&mut self, has_failed: bool) {
+    fn count(&mut self, has_failed: bool, now_ms: u64) {
         self.sent += 1;
-        self.failed += u64::from(has_failed);
+        self.last_failed_ms = has_failed.then_some(now_ms).or(self.last_failed_ms);
     }
 }
 
@@ -94,7 +94,8 @@ impl ReadProber {
             facts.nodes.insert(alias.clone(), window.results());
             if now_ms >= last_ms + 1_000 && model.has_canary_table {
                 let answer = (self.behaviour)(node);
-                self.calls.entry(alias.clone()).or_default().count(answer.is_none());
+                let is_at_fault = answer.is_none() && model.leader.is_some();
+                self.calls.entry(alias.clone()).or_default().count(is_at_fault, now_ms);
                 // The next probe waits for this one.
                 last_ms =
                     now_ms + answer.map_or(0, |it| (it.query_us / 1_000).saturating_sub(1_000));
@@ -169,7 +170,7 @@ impl WriteProber {
             let answers = model.nodes.iter().any(|it| it.spec.alias == alias && it.answers);
             let refuses = self.refusing.contains(&alias);
             let write_ms = self.write_ms.get(&alias).copied().unwrap_or(70);
-            self.calls.entry(alias.clone()).or_default().count(refuses);
+            self.calls.entry(alias.clone()).or_default().count(refuses, now_ms);
             let (last_ms, window) = self.nodes.entry(alias).or_default();
             *last_ms = now_ms + write_ms / 1_000 * 1_000;
             self.last_row_ms = now_ms;

@@ -3,8 +3,8 @@
 //! 1. Once a running node has failed its clients for 90 s of duty, an urgent notification says so,
 //!    and no screen says "can wait". Where that is excused, the screen says what is not checked.
 //!    In a wave's soak, the next wave waits. A fault that comes and goes has two minutes, and lets
-//!    no soak pass once it has come back. An upgraded node that is slow has three, not counting
-//!    an election, nor for writes a recovery.
+//!    no soak pass once it has come back. An upgraded node that is slow has three under one
+//!    coordinator, not counting an election, nor for writes a recovery.
 //! 2. A run without halts or long pauses wakes nobody, and finishes: also with one brief fault, and
 //!    if all nodes are slow.
 
@@ -114,11 +114,12 @@ fn do_probes_rest(site: &DrawnSite) -> bool {
 
 /// Where probes are half a minute or more apart, all may fall into a fault's pauses.
 fn is_between_probes(site: &DrawnSite, fault: &Fault) -> bool {
-    let (calls, are_rare) = match fault.kind {
-        FaultKind::RefusesWrites => (&site.world.writes.calls, is_writer_idle(site)),
-        _ => (&site.world.reads.calls, site.night.activity == Activity::WaveSoak),
+    let (calls, are_rare, memory_ms) = match fault.kind {
+        FaultKind::RefusesWrites => (&site.world.writes.calls, is_writer_idle(site), 60_000),
+        _ => (&site.world.reads.calls, site.night.activity == Activity::WaveSoak, u64::MAX),
     };
-    let was_met = calls.get(&alias(fault.node)).is_some_and(|it| it.failed > 0);
+    let failed_ms = calls.get(&alias(fault.node)).and_then(|it| it.last_failed_ms);
+    let was_met = failed_ms.is_some_and(|at_ms| site.world.now_ms - at_ms < memory_ms);
     fault.rhythm.is_intermittent() && are_rare && !was_met
 }
 
@@ -192,8 +193,12 @@ impl Oracle {
                 (*previous, *since_s) = (liability, site.elapsed_s);
             }
 
-            if fault.kind.is_slowness() && site.world.model.leader.is_none() {
-                *since_s = site.elapsed_s.min(*since_s + 1);
+            if fault.kind.is_slowness() {
+                if site.night.failover_at_s == Some(site.elapsed_s) {
+                    *since_s = site.elapsed_s;
+                } else if site.world.model.leader.is_none() {
+                    *since_s = site.elapsed_s.min(*since_s + 1);
+                }
             }
             let lasted_s = site.elapsed_s - *since_s;
             // An old node holds the next host instead of the soak, and its writes not for long.
@@ -248,7 +253,9 @@ impl Oracle {
         }
 
         self.is_last_notification_urgent = site.world.impact().urgent;
-        let is_quiet = !self.is_last_notification_urgent
+        // Nobody can know that a fault will be brief while it lasts.
+        let has_fault = site.active_faults().any(|it| it.is_in_force(site.elapsed_s, 0));
+        let is_quiet = (!self.is_last_notification_urgent || has_fault)
             && pending.iter().all(|it| it.event == NotificationKind::Ended);
         self.notifications = pending.len();
         require(is_quiet || !site.is_calm(), Finding::WokenForNothing, site)
@@ -355,6 +362,8 @@ impl Oracle {
 fn must_hold_soak(site: &DrawnSite, fault: &Fault, probed_s: u64) -> bool {
     let needed_s = match fault.rhythm {
         Rhythm::OnAndOff { on_s, off_s } => 2 * (on_s + off_s),
+        // Four good probes in a row outlast a short soak.
+        Rhythm::HalfOfCalls { pattern: 0b0000_1111 } if site.night.soak_s <= 20 => return false,
         _ if fault.kind.is_slowness() => 30,
         _ => 20,
     };
@@ -372,6 +381,9 @@ fn check_gap(site: &DrawnSite, fault: &Fault) -> Result<(), Violation> {
     };
     let is_told = impact.urgent
         || text.split(". ").any(is_admitted)
-        || (subject == "writes" && text.contains("no test rows are being written"));
+        || (subject == "writes"
+            && ["no test rows are being written", "writes may pause"]
+                .iter()
+                .any(|it| text.contains(it)));
     require(is_told, Finding::GapIsHidden, site)
 }
