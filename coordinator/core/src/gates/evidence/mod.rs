@@ -166,19 +166,19 @@ fn verdict_due_ms(input: &GateInput<'_>) -> Option<u64> {
     })
 }
 
-/// Judges an upgraded node whose last probe has succeeded. A soak must not end between two failures
-/// of a fault that comes and goes, so it lasts until the earlier ones are forgotten.
-fn judge_success(
+/// A soak must not end between two failures of a fault that comes and goes. So it lasts until a
+/// node's failure is confirmed or forgotten.
+fn suspect_at_soak_end(
     input: &GateInput<'_>,
     gate: Gate,
     node: &NodeAlias,
     results: &ProbeResults,
-) -> EvidenceState {
-    if !results.failed_recently || soak_end_ms(input).is_none() {
-        return EvidenceState::Works;
-    }
-    let evidence = "a recent probe has failed, so it is probed for longer".to_owned();
-    EvidenceState::Suspect(probing_reason(input, gate, node.as_str(), evidence))
+) -> Option<EvidenceState> {
+    let has_failed = results.failed_recently || results.failure.is_some();
+    (has_failed && results.failing().is_none() && soak_end_ms(input).is_some()).then(|| {
+        let evidence = "a recent probe has failed, so it is probed for longer".to_owned();
+        EvidenceState::Suspect(probing_reason(input, gate, node.as_str(), evidence))
+    })
 }
 
 /// The same as [`assess`], but `--override canary` excuses a canary that does not write.

@@ -7,7 +7,7 @@ use grayfin_types::{
 use crate::{
     gates::{
         Gate, GateInput,
-        evidence::{EvidenceState, Outcome, Reaction, judge_success},
+        evidence::{EvidenceState, Outcome, Reaction, suspect_at_soak_end},
         new_version::serving::{
             ProbedNode, Skipped, failure_remedy, has_lasted, holds_back, probed_nodes,
             probing_reason,
@@ -21,11 +21,15 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Skip
         return Err(Skipped::Never(SkipReason::CanaryEnded));
     }
     let probed = probed_nodes(input)?;
-    // The check `old-nodes-serve` judges the failures of old nodes.
-    let judged = probed.iter().filter(|node| node.upgraded || node.now.serves());
-    let mut outcomes = Vec::from_iter(
-        judged.map(|node| Outcome::of_node(node.alias, judge(input, node, &probed))),
-    );
+    let mut outcomes = Vec::from_iter(probed.iter().filter_map(|node| {
+        // The check `old-nodes-serve` judges the confirmed failures of old nodes.
+        let evidence = if node.upgraded || node.now.serves() {
+            judge(input, node, &probed)
+        } else {
+            suspect(input, node)?
+        };
+        Some(Outcome::of_node(node.alias, evidence))
+    }));
 
     for spec in input.rollout.into_iter().flat_map(Rollout::upgraded_nodes) {
         let is_worker = matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
@@ -41,6 +45,10 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Skip
     Ok(outcomes)
 }
 
+fn suspect(input: &GateInput<'_>, node: &ProbedNode<'_>) -> Option<EvidenceState> {
+    suspect_at_soak_end(input, Gate::Serves, node.alias, node.now)
+}
+
 fn unanswered(input: &GateInput<'_>, node: &NodeAlias) -> EvidenceState {
     let evidence = "it has not answered a query yet".to_owned();
     EvidenceState::Pending(probing_reason(input, Gate::Serves, node.as_str(), evidence))
@@ -48,11 +56,7 @@ fn unanswered(input: &GateInput<'_>, node: &NodeAlias) -> EvidenceState {
 
 fn judge(input: &GateInput<'_>, node: &ProbedNode<'_>, all: &[ProbedNode<'_>]) -> EvidenceState {
     if node.now.serves() {
-        return if node.upgraded {
-            judge_success(input, Gate::Serves, node.alias, node.now)
-        } else {
-            EvidenceState::Works
-        };
+        return suspect(input, node).unwrap_or(EvidenceState::Works);
     }
     let Some(streak) = &node.now.failure else { return unanswered(input, node.alias) };
 

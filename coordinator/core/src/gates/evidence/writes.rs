@@ -15,7 +15,7 @@ use grayfin_types::{
 use crate::{
     gates::{
         Gate, GateInput, GatePhase,
-        evidence::{EvidenceState, Outcome, Reaction, judge_success, verdict_due_ms},
+        evidence::{EvidenceState, Outcome, Reaction, suspect_at_soak_end, verdict_due_ms},
         new_version::serving::{
             Skipped, baseline_reason, failure_remedy, has_lasted, holds_back, probed_nodes,
             probing_reason, require_canary,
@@ -271,7 +271,9 @@ fn judge_node(
     };
     let streak = match &results.failure {
         Some(streak) => streak,
-        None if are_current => return judge_success(input, gate, node, results),
+        None if are_current => {
+            return suspect_at_soak_end(input, gate, node, results).unwrap_or(EvidenceState::Works);
+        }
         None => {
             let remedy = "it continues when a test row is acknowledged";
             let host = input.host().map_or(input.cluster.as_str(), |host| host.as_str());

@@ -90,8 +90,10 @@ fn the_named_nights_keep_both_rules() {
 
 #[test]
 fn no_soak_ends_between_two_failed_probes() {
-    for offset in [22, 227, 246, 260] {
-        DrawnSite::new(Night::draw(1_799_546_471_000 + offset), false).play().unwrap();
+    let upgraded_node = [22, 227, 246, 260].map(|it| 1_799_546_471_000 + it);
+    let old_node = [1_799_547_642_526];
+    for seed in upgraded_node.into_iter().chain(old_node) {
+        DrawnSite::new(Night::draw(seed), false).play().unwrap();
     }
 }
 

@@ -312,9 +312,10 @@ impl Oracle {
             FaultKind::FailsQueries => do_probes_rest || is_from_before || !site.night.has_canary,
             FaultKind::RefusesWrites => do_probes_rest || is_from_before || !is_canary_running,
             FaultKind::SlowQueries | FaultKind::SlowWrites => {
-                // A node is compared with itself, unless it was down before. An idle writer needs
-                // minutes for nine writes.
+                // A node is compared with itself, unless it was down or failed before. An idle writer
+                // needs minutes for nine writes.
                 let is_comparable = site.night.has_canary
+                    && !is_from_before
                     && activity != Activity::Repair
                     && self.first_lock_s.is_some_and(|lock_s| lock_s < fault.at_s)
                     && has_control(site, fault)
