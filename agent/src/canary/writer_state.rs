@@ -137,7 +137,8 @@ impl SharedWriterState {
         let problem = if journal_hangs {
             Some("the disk with the canary's journal does not answer")
         } else {
-            state.problem.as_deref().or(is_stalled.then_some("the canary's writer has stalled"))
+            let stall = is_stalled.then_some("the canary's writer has stalled");
+            state.problem.as_deref().or(stall)
         };
 
         let status = tally.status(state_name);
