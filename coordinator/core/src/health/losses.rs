@@ -50,7 +50,12 @@ impl<'a> LossReview<'a> {
             let reason = self.describe(node);
             let is_same = |other: &Reason| other.subject_key() == reason.subject_key();
             // An alarm that is already raised stays, even if a halt or failure names the node.
-            let is_alarmed = self.state.alarm_reasons(self.cluster).iter().any(is_same);
+            // But an isolation is the remedy for the alarm about its clients.
+            let is_left_down =
+                node.host.is_some_and(|it| self.state.is_left_down(self.cluster, it));
+            let is_remedied = |why: &Reason| is_left_down && why.code == Code::ClientsAffected;
+            let mut alarm_reasons = self.state.alarm_reasons(self.cluster).iter();
+            let is_alarmed = alarm_reasons.any(|why| is_same(why) && !is_remedied(why));
             let is_reported = reported_nodes.contains(&node.spec.alias) && !is_alarmed;
             if self.is_expected(node, is_reported) || losses.iter().any(|it| is_same(&it.reason)) {
                 continue;

@@ -6,6 +6,7 @@ use grayfin_types::{
     plan::PlanRequest,
     reason::Observed,
     rollout::{HostPhase, RolloutState},
+    step::Step,
     ways_out::{Goal, WayKind, WayStep},
 };
 
@@ -79,6 +80,30 @@ fn only_the_failing_node_is_stopped_and_a_fix_starts_it_again() {
         take(&mut world, WayKind::Fix);
         take(&mut world, WayKind::Finish);
         assert_eq!((down_nodes(&world), records(&world).0), (vec![], vec![]));
+    }
+}
+
+#[test]
+fn the_alarm_for_a_failing_node_ends_with_its_isolation() {
+    for mut world in [halted_by_queries(), halted_by_writes()] {
+        world.until("an alarm", |it| !it.state.alarms.is_empty());
+        world.abort();
+        world.steps(10);
+        let command = &way(&world, WayKind::Isolate).unwrap().commands[0];
+        assert_eq!(type_command(&mut world, command, FIX), []);
+        world.until("the stop", |it| {
+            let agent = &it.agents[&host(2)];
+            let has_begun = agent.lock.as_ref().is_some_and(|lock| lock.has_begun(Step::Quiesce));
+            has_begun && agent.open_token().is_some()
+        });
+
+        // The lock ends before any report shows the exit.
+        let look_ms = std::mem::replace(&mut world.look_ms, 60_000);
+        world.until("the lock's end", |it| it.held().is_none());
+        world.look_ms = look_ms;
+        world.steps(600);
+        assert_eq!(world.screen().now, "done; down until a repair: `node2`");
+        assert!(!world.impact().urgent, "{:?}", world.state.alarms);
     }
 }
 
