@@ -253,8 +253,9 @@ impl Oracle {
         }
 
         self.is_last_notification_urgent = site.world.impact().urgent;
-        // Nobody can know that a fault will be brief while it lasts.
-        let has_fault = site.active_faults().any(|it| it.is_in_force(site.elapsed_s, 0));
+        // Nobody can know that a fault is brief until a probe has passed, and has been reported.
+        let has_fault = (site.elapsed_s.saturating_sub(10)..=site.elapsed_s)
+            .any(|at_s| site.active_faults().any(|it| it.is_in_force(at_s, 0)));
         let is_quiet = (!self.is_last_notification_urgent || has_fault)
             && pending.iter().all(|it| it.event == NotificationKind::Ended);
         self.notifications = pending.len();
