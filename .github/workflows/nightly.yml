@@ -13,7 +13,7 @@ jobs:
     timeout-minutes: 360
     env:
       # For the labs `builds`: the newest release that has an older state format than this commit.
-      OLDER_RELEASE: 7e445ecc
+      OLDER_RELEASE: 0ca3ef87
     steps:
       - uses: actions/checkout@v5
         with:

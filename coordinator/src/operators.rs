@@ -398,6 +398,7 @@ fn rollout_for_action(
         | ControlAction::MuteHost { host, .. } => Ok(rollout_for_host(state, host)),
         ControlAction::Pause
         | ControlAction::Resume
+        | ControlAction::EndPause
         | ControlAction::Abort
         | ControlAction::Retry
         | ControlAction::Skip { .. }
@@ -490,6 +491,7 @@ fn parse_simple_action(request: &ControlRequest) -> Result<ControlAction, Status
         }
         v1::ControlAction::Pause => ControlAction::Pause,
         v1::ControlAction::Resume => ControlAction::Resume,
+        v1::ControlAction::EndPause => ControlAction::EndPause,
         v1::ControlAction::Abort => ControlAction::Abort,
         v1::ControlAction::Retry => ControlAction::Retry,
         v1::ControlAction::Skip if request.host.is_empty() => ControlAction::Skip { host: None },

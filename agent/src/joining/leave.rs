@@ -24,8 +24,8 @@ use crate::{
     packages::old_tree_token,
     probe::own_databases,
     terminal::{
-        CliError, ConfigArg, Prompter, SERVICE, Terminal, command_runtime, confirm, load_config,
-        print,
+        CliError, ConfigArg, Prompter, SERVICE, Terminal, command_runtime, confirm_default_no,
+        load_config, print,
     },
 };
 
@@ -107,7 +107,7 @@ fn confirm_leaving(settings: &AgentConfig) -> Result<(), CliError> {
         return Err(CliError::usage(None, message));
     }
     let question = format!("Take `{}` out of Grayfin? DolphinDB continues as it is", settings.host);
-    if !confirm(&mut prompter, &question)? {
+    if !confirm_default_no(&mut prompter, &question)? {
         return Err(CliError { exit: 1, code: None, message: "nothing was changed".to_owned() });
     }
     Ok(())

@@ -22,13 +22,15 @@ fn ctrl_c_at_a_hidden_prompt_ends_the_program_and_turns_the_echo_on_again() {
     let mut keyboard = terminal.stdin.take().unwrap();
     let mut output = terminal.stdout.take().unwrap();
 
-    // Without root there is a question before it.
-    keyboard.write_all(b"y\n").unwrap();
     let mut screen = Vec::new();
     while !screen.ends_with(b"not shown): ") {
         let mut byte = [0];
         output.read_exact(&mut byte).unwrap();
         screen.extend(byte);
+        // Without root there is a question before it.
+        if screen.ends_with(b"[no]: ") {
+            keyboard.write_all(b"y\n").unwrap();
+        }
     }
     keyboard.write_all(b"half a token\x03").unwrap();
 

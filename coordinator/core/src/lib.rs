@@ -53,7 +53,7 @@ pub use view::View;
 /// effect of applying a command. Any change to one of them increments it. An older build refuses a
 /// newer format, because it would silently drop what it does not know.
 /// A newer one reads an older state with [`migrate`].
-pub const FORMAT_VERSION: u8 = 19;
+pub const FORMAT_VERSION: u8 = 20;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.
 pub type Hasher<'a> = &'a dyn Fn(&[u8]) -> String;

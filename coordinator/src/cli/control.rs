@@ -110,7 +110,7 @@ fn describe_outcome(request: &ControlRequest) -> String {
         ControlAction::Retry | ControlAction::Resume if !request.overrides.is_empty() => {
             format!("Rollout {id} takes your word, for this host only.")
         }
-        ControlAction::Resume => format!("Rollout {id} continues."),
+        ControlAction::Resume | ControlAction::EndPause => format!("Rollout {id} continues."),
         ControlAction::Abort | ControlAction::LeaveDown => {
             format!("Rollout {id} ends. If a host is down, it comes up first.")
         }
@@ -157,7 +157,7 @@ pub(super) const fn action_names(action: ControlAction) -> (&'static str, &'stat
     let name = match action {
         ControlAction::Unspecified => "nothing",
         ControlAction::Pause => "pause",
-        ControlAction::Resume => "resume",
+        ControlAction::Resume | ControlAction::EndPause => "resume",
         ControlAction::Abort => "abort",
         ControlAction::Retry => "retry",
         ControlAction::AcknowledgeLoss => "acknowledge-loss",

@@ -229,6 +229,7 @@ async fn start(
         if !confirm_plan(&plan, has_consent, output)? {
             return Ok(Exit::Refused);
         }
+        request.options.accept_proof = has_consent || plan.proven_on.is_some();
     }
 
     let start = CampaignStart {

@@ -8,6 +8,7 @@ use grayfin_proto::v1::{ControlAction, ControlRequest};
 use grayfin_types::{ClusterId, Code, HostId, rollout::HostInfo};
 
 pub(crate) use self::state_commands::{RecoveryArgs, StateCommand, force_recover, run};
+use crate::cli::placeholders;
 use crate::cli::{
     client::{Client, new_request_id},
     control,
@@ -287,23 +288,19 @@ async fn confirm_and_send(
     .await
 }
 
-/// Returns the reason, once the host's name was typed or given.
+/// Returns the reason. It is asked for only once the host's name was typed or given.
 fn confirm_host(
     confirmation: &ConfirmationArgs,
     host: &str,
     action: &str,
     output: Output,
 ) -> Result<String, Error> {
-    let mut reason = confirmation.reason.clone().unwrap_or_default();
+    let reason = confirmation.reason.clone().filter(|it| !it.trim().is_empty());
     if confirmation.confirm.is_none() && !output.is_interactive() {
         let hint = format!("add `--confirm {host}` and `--reason` to do it without a question");
         return Err(Error::no_terminal(hint));
     }
-
-    if reason.trim().is_empty() && output.is_interactive() {
-        reason = output.prompt("Reason, for the event log: ")?;
-    }
-    if reason.trim().is_empty() {
+    if reason.is_none() && !output.is_interactive() {
         return Err(Error::usage(format!("to {action}, give a `--reason`")));
     }
 
@@ -316,7 +313,12 @@ fn confirm_host(
             "`{typed_name}` is not `{host}`: nothing was done"
         )));
     }
-    Ok(reason)
+
+    let reason = match reason {
+        Some(reason) => Some(reason),
+        None => placeholders::ask(output, "", "Type a reason to continue, or nothing to stop:")?,
+    };
+    reason.ok_or_else(|| Error::unconfirmed("nothing was changed"))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ffi::OsString, path::Path};
 
 use clap::FromArgMatches;
 use grayfin_language::translate;
-use grayfin_proto::cli::command_line::LanguageOption;
+use grayfin_proto::cli::{command_line::LanguageOption, input::parse_yes_no};
 use grayfin_types::start_command::{FIXED_VERSION, YOUR_REASON};
 
 use crate::cli::output::{Error, Output};
@@ -78,13 +78,18 @@ fn value_of(placeholder: &str, can_ask: bool, output: Output) -> Result<String, 
     Ok(placeholder.to_owned())
 }
 
-/// Prompts until the answer is no placeholder. `None` if it is empty.
+/// Prompts until the answer is no placeholder. `None` if it declines.
 pub(super) fn ask(output: Output, preface: &str, question: &str) -> Result<Option<String>, Error> {
     let mut answer = output.prompt(&format!("{preface}{question} "))?;
     while PLACEHOLDERS.contains(&answer.trim()) {
         answer = output.prompt(&format!("{question} "))?;
     }
-    Ok(Some(answer.trim().to_owned()).filter(|it| !it.is_empty()))
+    Ok(Some(answer.trim().to_owned()).filter(|it| !is_declined(it)))
+}
+
+/// Whether the answer to an open question means "stop". It is never taken as a reason or a value.
+pub(super) fn is_declined(answer: &str) -> bool {
+    answer.is_empty() || parse_yes_no(answer) == Some(false)
 }
 
 #[cfg(test)]

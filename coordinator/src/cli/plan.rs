@@ -8,6 +8,7 @@ mod screen;
 use std::time::Duration;
 
 use clap::Args;
+use grayfin_coordinator_core::plan::differs_only_in_consents;
 use grayfin_language::translate;
 use grayfin_proto::{
     v1::{StartRequest, StartResponse},
@@ -179,8 +180,9 @@ async fn confirm_plan(
         return Ok(PlanConfirmation::NothingToDo);
     }
 
-    // A rollback has questions of its own.
-    let asks_consents = !preflight.missing_consents.is_empty() && !request.kind().is_rollback();
+    // A ready plan needs no consent, so it is given none. A rollback has questions of its own.
+    let asks_consents =
+        !answer.ready && !preflight.missing_consents.is_empty() && !request.kind().is_rollback();
     let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready || asks_consents) else {
         return Err(refusal(request, &answer));
     };
@@ -216,8 +218,8 @@ async fn confirm_consents(
     preflight: &Preflight,
     output: Output,
 ) -> Result<PlanConfirmation, Error> {
-    let missing = &preflight.missing_consents;
-    let Some(completed) = consents::ask(request, missing, &start_prompt(shown), output)? else {
+    let Some(completed) = consents::ask(request, shown, preflight, &start_prompt(shown), output)?
+    else {
         output.print_note("Nothing was started.");
         return Ok(PlanConfirmation::Declined);
     };
@@ -225,7 +227,7 @@ async fn confirm_consents(
 
     let answer = fetch_plan(client, request, Output { quiet: true, ..output }).await?;
     match answer.plan.as_ref().filter(|_| answer.ready) {
-        Some(plan) if consents::is_as_shown(shown, plan) => {
+        Some(plan) if differs_only_in_consents(shown, plan) => {
             Ok(PlanConfirmation::Confirmed { hash: plan.hash.clone() })
         }
         Some(_) => Err(Error::unconfirmed("nothing was started: the plan has changed meanwhile")

@@ -255,9 +255,9 @@ fn a_rollback_needs_the_clusters_name_and_is_called_one_everywhere() {
         grayfin(&lab, &command).await.expect(2);
         let wrong_name = grayfin(&lab, &[&command[..], &["--confirm", "risk"]].concat()).await;
         assert!(wrong_name.err.contains("`risk` is not `trade`"), "{}", wrong_name.err);
-        let screen = crate::proofs::typed(&lab, &command, "y\n").await;
+        let screen = crate::questions::typed(&lab, &command, "y\n").await;
         assert!(screen.contains("unnoticed") && screen.contains("`y` is not `trade`"), "{screen}");
-        let screen = crate::proofs::typed(
+        let screen = crate::questions::typed(
             &lab,
             &[&command[..], &["--not-before", "2090-01-01T00:00"]].concat(),
             "trade\n",
@@ -315,7 +315,7 @@ fn a_past_start_time_is_refused_at_a_terminal_and_a_script_is_warned() {
         let (running, _fakes) = lab.up().await;
         grayfin(&lab, &["plan", "--restart", "--not-before", "10:37:03"]).await.expect(0);
         let command = ["rollout", "restart", "--yes", "-q", "--not-before", "2020-01-01T22:00"];
-        let screen = crate::proofs::typed(&lab, &command, "").await;
+        let screen = crate::questions::typed(&lab, &command, "").await;
         assert!(screen.contains("nothing was started"), "{screen}");
         let output = grayfin(&lab, &command).await.expect(0);
         assert!(

@@ -31,6 +31,7 @@ mod named_commands;
 mod notifications;
 mod packages;
 mod proofs;
+mod questions;
 mod recover;
 mod report;
 mod requests;

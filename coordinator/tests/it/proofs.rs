@@ -1,11 +1,7 @@
 //! What one cluster has proven counts for the next ones: an operator is asked once, at a terminal; scripts have an
 //! option.
 
-use std::{
-    io::{Read, Write},
-    process::{Command, Stdio},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use grayfin_coordinator::serve::CoordinatorHandle;
 use grayfin_coordinator_core::{
@@ -27,41 +23,16 @@ use grayfin_types::{
 use serde_json::Value;
 
 use crate::{
-    cli::{command, grayfin},
+    cli::grayfin,
     common::{self, until, until_told},
     coordinator::{fakes, play},
+    questions::typed,
     rollout::Lab,
     world::{NEW, World},
 };
 
 /// The vendor promises nothing for this version and [`NEW`].
 const BEFORE: &str = "2.00.6.4";
-
-/// Types a command at a terminal, with these answers, and returns what is on it afterwards.
-pub async fn typed(lab: &Lab, args: &[&str], answers: &str) -> String {
-    let own = command(&lab.pki, &format!("127.0.0.1:{}", lab.port), args);
-    let line = format!("'{}' {}", own.get_program().display(), args.join(" "));
-    let mut terminal = Command::new("script");
-    terminal.args(["--quiet", "--return", "--flush", "--command", &line, "/dev/null"]);
-    for (name, value) in own.get_envs() {
-        match value {
-            Some(value) => terminal.env(name, value),
-            None => terminal.env_remove(name),
-        };
-    }
-    let answers = answers.to_owned();
-    let run = move || {
-        let mut child = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut keyboard = child.stdin.take().unwrap();
-        keyboard.write_all(answers.as_bytes()).unwrap();
-        let mut seen = String::new();
-        child.stdout.take().unwrap().read_to_string(&mut seen).unwrap();
-        child.wait().unwrap();
-        drop(keyboard);
-        seen.replace('\r', "")
-    };
-    tokio::task::spawn_blocking(run).await.unwrap()
-}
 
 /// Waits until the one rollout of a cluster is in a state. A busy machine may take minutes for that, but not for a step.
 async fn until_state(running: &CoordinatorHandle, cluster: &str, wanted: RolloutState) {

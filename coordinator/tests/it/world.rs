@@ -20,8 +20,8 @@ use grayfin_types::{
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement},
     host::WorkloadFacts,
     host::{
-        AgentStatus, BackupClass, BackupPart, HostFacts, NodeFacts, NodeSpec, PackageFacts,
-        ProcessIdentity, ProcessState,
+        AgentStatus, BackupClass, BackupPart, HostFacts, MemoryObject, NodeFacts, NodeSpec,
+        PackageFacts, ProcessIdentity, ProcessState,
     },
     ids::NodeRole,
     known_problems::SettingsFacts,
@@ -49,6 +49,10 @@ pub struct World {
     pub down_at_once: Mutex<usize>,
     /// Whether it replicates to other clusters.
     has_standbys: bool,
+    /// Changes what each host reports.
+    pub tamper: Mutex<fn(&mut HostFacts)>,
+    /// What the nodes hold only in memory.
+    pub memory: Mutex<Vec<MemoryObject>>,
 }
 
 pub fn host(name: &str) -> HostId {
@@ -68,6 +72,8 @@ impl World {
             machines: Mutex::new(hosts.iter().map(|h| (host(h), machine.clone())).collect()),
             down_at_once: Mutex::new(0),
             has_standbys: false,
+            tamper: Mutex::new(|_| {}),
+            memory: Mutex::default(),
         }
     }
 
@@ -120,7 +126,9 @@ impl World {
             since_ms: Some(1),
             problem: None,
         };
-        HostFacts {
+        let mut memory = self.memory.lock().unwrap().clone();
+        memory.retain(|it| it.node == alias("node", host));
+        let mut facts = HostFacts {
             probe_seq: machine.look,
             requested_at_ms: Some(machine.weighed.0),
             agent_status: AgentStatus {
@@ -148,8 +156,11 @@ impl World {
             settings: Observed::Known(SettingsFacts::from_values(machine.settings)),
             temporary: Some(temporary),
             workload: one_subscription(),
+            memory: Observed::Known(memory),
             ..fakes::host(&self.cluster, host)
-        }
+        };
+        self.tamper.lock().unwrap()(&mut facts);
+        facts
     }
 
     pub fn cluster_facts(&self, seen_from: &HostId, chunks: bool) -> ClusterFacts {

@@ -8,6 +8,7 @@ mod agent_core;
 #[path = "../../standin/server/src/package/library.rs"]
 mod library;
 mod ports;
+mod terminal;
 
 pub use agent_core::{AgentCore, StepCall};
 use grayfin_types::{
@@ -23,6 +24,7 @@ use grayfin_types::{
 };
 pub use library::shared_library;
 pub use ports::{ensure_free, free_port};
+pub use terminal::Terminal;
 
 /// A whole executable for a package, with `payload` at its end. It cannot run.
 pub fn executable(payload: &[u8]) -> Vec<u8> {

@@ -91,11 +91,8 @@ impl Lab {
         answers: &str,
         limit: Duration,
     ) -> anyhow::Result<CliOutput> {
-        let mut child = self.spawn_at_terminal(arguments)?;
-        // It stays open: its end would reach the program as CTRL-D.
-        let mut keyboard = child.stdin.take().context("its input")?;
-        tokio::io::AsyncWriteExt::write_all(&mut keyboard, answers.as_bytes()).await?;
-        Ok(wait::within(&arguments.join(" "), limit, child.wait_with_output()).await??.into())
+        let terminal = fakes::Terminal::new(self.spawn_at_terminal(arguments)?)?;
+        Ok(wait::within(&arguments.join(" "), limit, terminal.answer(answers)).await??.into())
     }
 
     /// Starts the CLI at a terminal, whose keyboard and screen are the child's pipes.

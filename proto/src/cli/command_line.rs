@@ -148,9 +148,7 @@ pub fn prompt_secret(question: &str) -> io::Result<String> {
 
 /// Prompts for a line, which a terminal may send in GBK. `None` at the end of the input.
 pub fn prompt_line(question: &str) -> io::Result<Option<String>> {
-    let mut stderr = io::stderr().lock();
-    write!(stderr, "{}", sanitize(question))?;
-    stderr.flush()?;
+    open_question(question)?;
     read_answer(io::stdin().lock())
 }
 
@@ -160,9 +158,11 @@ pub fn is_foreground() -> bool {
     is_interactive() && tcgetpgrp(io::stdin()).is_ok_and(|group| group == getpgrp())
 }
 
-/// Asks a question for [`poll_answer`]. What was typed before does not answer it.
+/// Prints a question. What was typed at a terminal before does not answer it; what a pipe holds does.
 pub fn open_question(question: &str) -> io::Result<()> {
-    tcflush(io::stdin(), QueueSelector::IFlush)?;
+    if io::stdin().is_terminal() {
+        tcflush(io::stdin(), QueueSelector::IFlush)?;
+    }
     write!(io::stderr(), "{}", sanitize(question))
 }
 

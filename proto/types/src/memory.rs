@@ -145,6 +145,15 @@ pub const fn is_shared_kind(kind: &ObjectKind) -> bool {
 
 /// Lists objects. Nodes that have the same ones share an entry, and shared tables come first.
 pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
+    list_objects(names, LISTED_MAX)
+}
+
+/// The same without a limit, for what an operator is asked to accept.
+pub fn describe_all_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
+    list_objects(names, usize::MAX)
+}
+
+fn list_objects(names: impl IntoIterator<Item: AsRef<str>>, mut room: usize) -> String {
     let names = Vec::from_iter(names);
     let names = BTreeSet::from_iter(names.iter().map(AsRef::as_ref));
     let objects = BTreeSet::from_iter(names.iter().map(|it| it.split_once('/').map(|it| it.1)));
@@ -163,7 +172,6 @@ pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
     }
 
     let mut entries = Vec::new();
-    let mut room = LISTED_MAX;
     let mut omitted = 0;
     for ((_, kind, nodes), mut names) in groups {
         omitted += names.len().saturating_sub(room) * nodes.len();
@@ -171,7 +179,7 @@ pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
         room -= names.len();
         if !names.is_empty() {
             let nodes = nodes.join(", ");
-            let names = quoted(&names.join(", "));
+            let names = quoted(&fold_ranges(names));
             entries.push(format!("`{kind}` on `{nodes}`: {names}"));
         }
     }
@@ -179,6 +187,28 @@ pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
         entries.push(format!("and {omitted} more like this"));
     }
     entries.join("; ")
+}
+
+/// Joins names, and writes those with consecutive numbers as a range: `Order1…Order30`.
+fn fold_ranges(mut names: Vec<&str>) -> String {
+    names.sort_by_key(|name| split_number(name));
+    let is_successor = |first: &&str, second: &&str| {
+        let (stem, number) = split_number(first);
+        let next = number.and_then(|it| it.checked_add(1));
+        next.is_some() && split_number(second) == (stem, next)
+    };
+    join_names(names.chunk_by(is_successor).map(|run| match run {
+        [first, _, _, .., last] => format!("{first}…{last}"),
+        _ => run.join(", "),
+    }))
+}
+
+/// Splits the number off a name's end. Leading zeros stay with the stem.
+fn split_number(name: &str) -> (&str, Option<u64>) {
+    let digits_at = name.trim_end_matches(|letter: char| letter.is_ascii_digit()).len();
+    let number = name.get(digits_at..).and_then(|it| it.parse::<u64>().ok());
+    let stem = number.and_then(|it| name.strip_suffix(&it.to_string()));
+    (stem.unwrap_or(name), number)
 }
 
 fn split_name(name: &str) -> (&str, &str, &str) {

@@ -4,6 +4,8 @@
 //! colours and alarms. An enum variant that a reader does not know is read as the enum's last
 //! variant.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -354,7 +356,7 @@ pub enum ConsentOption {
     #[serde(rename = "--expect-back")]
     ExpectBack,
     #[serde(rename = "--accept-loss")]
-    RowLoss,
+    Loss,
 }
 
 /// A consent that a start lacks.
@@ -365,6 +367,9 @@ pub struct MissingConsent {
     pub value: Option<String>,
     /// The option takes the operator's own reason or reference.
     pub needs_reason: bool,
+    /// The objects in memory that it covers, as `NODE/KIND/NAME`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub objects: BTreeSet<String>,
 }
 
 /// The summary of all preflight checks.

@@ -79,6 +79,7 @@ impl Applier<'_> {
         let response = match &control.action {
             ControlAction::Pause => self.pause(id),
             ControlAction::Resume => self.resume(id),
+            ControlAction::EndPause => self.end_pause(id),
             ControlAction::Abort | ControlAction::LeaveDown | ControlAction::LeaveDownAtRisk => {
                 self.refuse_abort(id).unwrap_or_else(|| self.abort(id))
             }
@@ -216,16 +217,22 @@ impl Applier<'_> {
             return Response::Done;
         }
 
+        if self.state_of(id) != Some(RolloutState::Halted) {
+            return self.end_pause(id);
+        }
+        match self.locked_host_sequence(id) {
+            // The locked host is up, or no host is locked.
+            Some(Some(SequenceState::Up)) | None => self.retry(id),
+            Some(_) => wrong_state(refusals::failed_host_is_open(id)),
+        }
+    }
+
+    fn end_pause(&mut self, id: &RolloutId) -> Response {
         match self.state_of(id) {
             Some(RolloutState::Paused) => {
                 self.continue_rollout(id);
                 Response::Done
             }
-            Some(RolloutState::Halted) => match self.locked_host_sequence(id) {
-                // The locked host is up, or no host is locked.
-                Some(Some(SequenceState::Up)) | None => self.retry(id),
-                Some(_) => wrong_state(refusals::failed_host_is_open(id)),
-            },
             other => wrong_state(format!("the rollout is not paused but {}", state_label(other))),
         }
     }

@@ -1,9 +1,10 @@
 //! Building a plan: what blocks it, the order of the hosts, and what stays up meanwhile.
 
 pub mod assess;
+mod identity;
 pub(crate) mod isolation;
 mod next_step;
-mod notes;
+pub(crate) mod notes;
 pub(crate) mod overrides;
 mod rollback;
 mod unattended;
@@ -22,12 +23,14 @@ use grayfin_types::{
         PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
     reason::{CheckDecision, CheckReport, Observed, Reason},
-    rollback::RollbackConsent,
     start_command::split_override,
     status_view::Preflight,
 };
 
-pub use self::unattended::note_finding;
+pub use self::{
+    identity::{differs_only_in_consents, hash},
+    unattended::note_finding,
+};
 use crate::{
     Hasher,
     advice::turns,
@@ -93,7 +96,7 @@ pub fn build(
     };
     let mut response = build_plan(request);
 
-    let start = next_step::start_command(view, request, &response, |it| build_plan(it).ready);
+    let start = next_step::start_command(view, request, &response, build_plan);
     if let Some((preflight, start)) = response.preflight.as_mut().zip(start) {
         preflight.start_command = Some(start.command);
         preflight.missing_consents = start.consents;
@@ -305,24 +308,6 @@ fn check_named_hosts(state: &State, request: &PlanRequest) -> Result<(), Reason>
         return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
     }
     Ok(())
-}
-
-/// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and
-/// directories that are listed only because they are not copied: these change while the cluster is
-/// in use, and are not decisions.
-pub fn hash(plan: &Plan, hasher: Hasher<'_>) -> String {
-    let mut normalized = Plan { hash: String::new(), ..plan.clone() };
-    // The wording of a consent is no decision either: a plan needs none, and its start does.
-    if let Some(consent) = &mut normalized.rollback {
-        *consent = RollbackConsent::template(consent.vendor_confirmation().is_some());
-    }
-    for host in &mut normalized.hosts {
-        host.backup.retain(|part| part.class != BackupClass::Optional);
-    }
-    for part in normalized.hosts.iter_mut().flat_map(|h| &mut h.backup) {
-        part.bytes = Observed::Known(None);
-    }
-    hasher(&serde_json::to_vec(&normalized).expect("plain data types always serialise"))
 }
 
 fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {

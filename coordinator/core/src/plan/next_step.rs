@@ -1,10 +1,12 @@
 //! What follows a preflight: the command that starts the rollout, and when its first host may stop.
 
+use std::collections::BTreeSet;
+
 use grayfin_types::{
     CheckName, Code,
     edited_files::{EditChoice, EditPlan},
     host::{HostFacts, MemoryObject},
-    memory::{ObjectList, describe_objects, is_job_name, is_shared_kind, row_loss_digest},
+    memory::{ObjectList, describe_all_objects, is_job_name, is_shared_kind, row_loss_digest},
     plan::{Plan, PlanRequest, PlanResponse},
     rollback::RollbackConsent,
     start_command::YOUR_REASON,
@@ -30,14 +32,14 @@ pub(super) struct StartCommand {
     pub(super) loss: Option<String>,
 }
 
-/// Returns the start command with the missing consents added, if `is_ready` accepts the request
-/// with them. A request with an override or a loss by name gets no command to paste, because
+/// Returns the start command with the missing consents added, if `build_plan` finds the request
+/// ready with them. A request with an override or a loss by name gets no command to paste, because
 /// those switch a check off. Nor does one that names a job, which only the operator can know.
 pub(super) fn start_command(
     view: &View,
     request: &PlanRequest,
     response: &PlanResponse,
-    is_ready: impl Fn(&PlanRequest) -> bool,
+    build_plan: impl Fn(&PlanRequest) -> PlanResponse,
 ) -> Option<StartCommand> {
     let has_named_loss = request.accept_losses.iter().any(|it| row_loss_digest(it).is_none());
     let has_named_job = request.expect_back.iter().any(|it| is_job_name(it));
@@ -68,21 +70,30 @@ pub(super) fn start_command(
             RollbackConsent::template(true).vendor_reference;
         candidate.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
     }
-    let can_start = if candidate == *request { response.ready } else { is_ready(&candidate) };
-    let objects = Vec::from_iter(hosts.iter().flat_map(|it| it.known_memory()));
-    can_start.then(|| StartCommand {
+    let trial = (candidate != *request).then(|| build_plan(&candidate));
+    let trial = trial.as_ref().unwrap_or(response);
+    // What the operator is shown comes from the plan that would start, so nothing is left out.
+    let accepted = trial.plan.as_ref().filter(|_| trial.ready)?;
+    let row_loss = accepted.accepted_row_loss.as_ref();
+    let row_loss = row_loss.filter(|it| completed.accept_losses.contains(&it.row_loss_name()));
+    Some(StartCommand {
         command: completed.start_command() + " --watch",
-        consents: added_consents(request, &candidate),
+        consents: added_consents(request, &candidate, accepted),
         warning: (!completed.expect_back.is_empty()).then(|| loss_warning(&hosts)),
-        loss: completed.accept_losses.last().map(|it| row_loss::explain_consent(&objects, it)),
+        loss: row_loss.map(row_loss::explain_consent),
     })
 }
 
-fn added_consents(request: &PlanRequest, completed: &PlanRequest) -> Vec<MissingConsent> {
+fn added_consents(
+    request: &PlanRequest,
+    completed: &PlanRequest,
+    accepted: &Plan,
+) -> Vec<MissingConsent> {
     let consent = |option, value: Option<&str>, needs_reason| MissingConsent {
         option,
         value: value.map(str::to_owned),
         needs_reason,
+        objects: BTreeSet::new(),
     };
     let mut consents = Vec::new();
     if completed.accept_proof != request.accept_proof {
@@ -107,12 +118,17 @@ fn added_consents(request: &PlanRequest, completed: &PlanRequest) -> Vec<Missing
             false,
         ));
     }
-    for (option, given, needed) in [
-        (ConsentOption::ExpectBack, &request.expect_back, &completed.expect_back),
-        (ConsentOption::RowLoss, &request.accept_losses, &completed.accept_losses),
-    ] {
-        let added = needed.iter().filter(|it| !given.contains(it));
-        consents.extend(added.map(|it| consent(option, Some(it), false)));
+    if completed.expect_back != request.expect_back
+        && let Some(ObjectList { digest, names }) = &accepted.expected_back
+    {
+        let expect_back = consent(ConsentOption::ExpectBack, Some(digest), false);
+        consents.push(MissingConsent { objects: names.clone(), ..expect_back });
+    }
+    for loss in completed.accept_losses.iter().filter(|it| !request.accept_losses.contains(it)) {
+        let list = accepted.accepted_row_loss.as_ref().filter(|it| it.row_loss_name() == *loss);
+        let objects = list.map_or_else(|| [loss.clone()].into(), |it| it.names.clone());
+        consents
+            .push(MissingConsent { objects, ..consent(ConsentOption::Loss, Some(loss), false) });
     }
     consents
 }
@@ -132,7 +148,7 @@ fn loss_warning(hosts: &[&HostFacts]) -> String {
     if names.is_empty() {
         return "With `--expect-back`, objects that were made by hand will be lost.".to_owned();
     }
-    let names = describe_objects(names);
+    let names = describe_all_objects(names);
     format!(
         "Shared tables that were made by hand will be lost. No startup script mentions these: \
          {names}"

@@ -257,6 +257,15 @@ fn ignored_settings_note(input: &GateInput<'_>) -> Option<String> {
     })
 }
 
+/// The settings that a restart changes.
+pub(crate) fn changed_setting_notes(plan: &Plan) -> Vec<String> {
+    let mut changes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for setting in &plan.changed_settings {
+        changes.entry(setting.describe()).or_default().push(setting.node.as_str());
+    }
+    describe_setting_changes(&changes)
+}
+
 /// One sentence for each change and its nodes, up to `SETTINGS_MAX`. The rest is only counted.
 fn describe_setting_changes(changes: &BTreeMap<String, Vec<&str>>) -> Vec<String> {
     let describe_change = |(change, nodes): (&String, &Vec<&str>)| match nodes.len() {

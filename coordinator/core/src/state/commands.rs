@@ -418,6 +418,8 @@ pub enum ControlAction {
     Pause,
     /// Continue the rollout.
     Resume,
+    /// The same for a paused rollout only: it retries no halt, and accepts no loss.
+    EndPause,
     /// End the rollout; the locked host is brought up.
     Abort,
     /// End the rollout; the failed host stays as it is.
@@ -509,7 +511,7 @@ impl ControlAction {
     pub const fn label(&self) -> &'static str {
         match self {
             Self::Pause => "pause",
-            Self::Resume => "resume",
+            Self::Resume | Self::EndPause => "resume",
             Self::Abort => "abort",
             Self::Retry => "retry",
             Self::Skip { .. } => "skip",

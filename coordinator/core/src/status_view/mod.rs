@@ -14,6 +14,7 @@ mod stop_advice;
 use grayfin_types::{
     CanaryState, Code,
     host_sequence::SequenceState,
+    memory::describe_all_objects,
     plan::HostPlan,
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
@@ -637,7 +638,8 @@ fn describe_effect(state: &State, verb: RolloutAction, rollout: &Rollout) -> Str
         }
         RolloutAction::Pause => "start no host until you resume".to_owned(),
         RolloutAction::Resume if rollout.would_give_up_feeds() => {
-            "accept the loss of what is still gone or silent, and continue".to_owned()
+            let names = describe_all_objects(rollout.pending_losses.keys());
+            format!("accept the loss of what is still gone or silent, and continue: {names}")
         }
         RolloutAction::Resume if is_version_suspect(rollout) => {
             "continue, only if the version is not at fault".to_owned()

@@ -7,7 +7,7 @@ use grayfin_types::{
     assessment::compatibility::is_same_release,
     host::{MemoryObject, ProcessState},
     host_sequence::SequenceState,
-    memory::describe_objects,
+    memory::describe_all_objects,
     packages::parse_name,
     plan::{FAILED_VERSION, PlanRequest},
     reason::Reason,
@@ -261,7 +261,8 @@ impl Situation<'_> {
         } else if rollout.is_halted_by_startup_script() {
             "retry, and accept that the startup script has failed".to_owned()
         } else if rollout.would_give_up_feeds() {
-            "accept the loss of what is still gone or silent, and continue".to_owned()
+            let names = describe_all_objects(rollout.pending_losses.keys());
+            format!("accept the loss of what is still gone or silent, and continue: {names}")
         } else if self.is_version_suspect() {
             "retry, only if the version is not at fault".to_owned()
         } else if causes.iter().any(|it| code_policy(it.code).is_obstructed_start()) {
@@ -295,7 +296,7 @@ impl Situation<'_> {
         }
 
         let count = pluralize(missing.len(), "object");
-        let names = describe_objects(missing.into_iter().map(MemoryObject::loss_name));
+        let names = describe_all_objects(missing.into_iter().map(MemoryObject::loss_name));
         format!("retry, and give up {count} on {host}: {names}")
     }
 

@@ -80,7 +80,8 @@ impl Judge<'_> {
         target: Target<'_>,
     ) -> WayOut {
         let request = self.with_operator_options(request);
-        let (request, mut findings, mut risks) = self.plan_with_consents(request, target);
+        let (request, response, mut risks) = self.plan_with_consents(request, target);
+        let PlanResponse { plan, mut findings, .. } = response;
 
         let mut steps = Vec::new();
         for (rollout, text) in lost_rows(self.state, &request.cluster) {
@@ -99,6 +100,9 @@ impl Judge<'_> {
         way.risks.extend(risks);
         way.blockers = obstacles;
         way.edits_note = edits_note;
+        // A note that appears during the question for this way has it asked again.
+        let chosen = plan.iter().filter(|_| self.request.probe == Some(kind));
+        way.notes.extend(chosen.flat_map(plan::notes::changed_setting_notes));
 
         self.record_findings(&findings, target, &mut way);
         way
@@ -117,22 +121,25 @@ impl Judge<'_> {
         request
     }
 
-    /// Returns `request` with the consents that it needs, its findings, and the consents' risks.
+    /// Returns `request` with the consents that it needs, its plan, and the consents' risks.
     fn plan_with_consents(
         &self,
         mut request: PlanRequest,
         target: Target<'_>,
-    ) -> (PlanRequest, Vec<CheckReport>, Vec<Risk>) {
+    ) -> (PlanRequest, PlanResponse, Vec<Risk>) {
         let mut risks = Vec::from_iter(self.short_jobs_risk(&request));
         for risk in &risks {
             request = with_consent(request, &risk.consent);
         }
 
         // One consent can uncover the need for another, so plan again until none is missing.
-        let mut findings = self.plan(&request, target);
+        let mut response = self.plan(&request, target);
         for _ in 0..ROUNDS_MAX {
-            let needed: Vec<Risk> =
-                findings.iter().flat_map(|it| self.needed_consents(&request, it)).collect();
+            let needed: Vec<Risk> = response
+                .findings
+                .iter()
+                .flat_map(|it| self.needed_consents(&request, it))
+                .collect();
             if needed.is_empty() {
                 break;
             }
@@ -140,18 +147,19 @@ impl Judge<'_> {
                 request = with_consent(request, &risk.consent);
             }
             risks.extend(needed);
-            findings = self.plan(&request, target);
+            response = self.plan(&request, target);
         }
 
         if request.kind().is_rollback() {
-            let note = findings
+            let note = response
+                .findings
                 .iter()
                 .filter(|it| it.gate == Gate::Rollback)
                 .find_map(|it| it.note.clone());
             let texts = [RISK.to_owned()].into_iter().chain(note);
             risks.splice(..0, texts.map(|text| Risk { consent: Consent::RollbackRisk, text }));
         }
-        (request, findings, risks)
+        (request, response, risks)
     }
 
     /// No check sees that jobs overlap: only the halt shows it.
@@ -213,13 +221,13 @@ impl Judge<'_> {
         }
     }
 
-    fn plan(&self, request: &PlanRequest, target: Target<'_>) -> Vec<CheckReport> {
+    fn plan(&self, request: &PlanRequest, target: Target<'_>) -> PlanResponse {
         // Reuse the last plan's policy, but not an `--allow-kill` that came from its request.
         let policy = self.last.map_or_else(Policy::default, |last| Policy {
             allow_kill: last.plan.policy.allow_kill && !last.plan.to_request().allow_kill,
             ..last.plan.policy.clone()
         });
-        let PlanResponse { mut findings, .. } = plan::build_for(
+        let mut response = plan::build_for(
             self.state,
             self.view,
             (request, target),
@@ -233,14 +241,14 @@ impl Judge<'_> {
         // because the operator will fill the reference in.
         let will_confirm =
             request.rollback.as_ref().is_some_and(|it| it.vendor_reference.is_some());
-        for finding in findings.iter_mut().filter(|_| will_confirm) {
+        for finding in response.findings.iter_mut().filter(|_| will_confirm) {
             if let [first, rest @ ..] = finding.decision.reasons()
                 && first.code == Code::RollbackUnconfirmed
             {
                 finding.decision = CheckDecision::Wait { reasons: rest.to_vec() };
             }
         }
-        findings
+        response
     }
 
     /// Adds a finding that does not pass to `way`. A reason that needs a person becomes an obstacle

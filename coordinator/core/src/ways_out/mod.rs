@@ -22,7 +22,7 @@ use grayfin_types::{
     plan::{NODES_UP, PlanRequest},
     rollout::RolloutState,
     ways_out::WayStep,
-    ways_out::{Consent, Goal, Outcome, WayKind, WayOut, WaysOut, WaysRequest},
+    ways_out::{Consent, Goal, Outcome, Risk, WayKind, WayOut, WaysOut, WaysRequest},
 };
 
 pub use self::goals::workload_overrides;
@@ -32,6 +32,7 @@ pub use self::screens::{
 use self::{abort::Ending, judge::Judge, situation::Situation};
 use crate::{
     advice::remaining::rollouts_of,
+    gates::workload::row_loss,
     plan,
     state::{Rollout, State},
     status_view::impact,
@@ -105,8 +106,20 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
         ways_out.notes = situation.clearing_notes(&ways_out);
         ways_out.notes.extend(situation.limits_note());
         refuse_invalid_overrides(request, &mut ways_out.ways);
+        name_lost_rows(state, view, &mut ways_out);
     }
     Some(ways_out)
+}
+
+/// A digest covers empty objects too, which no check names.
+fn name_lost_rows(state: &State, view: &View, ways_out: &mut WaysOut) {
+    for Risk { consent, text } in ways_out.ways.iter_mut().flat_map(|way| &mut way.risks) {
+        if let Consent::Loss(loss) = consent
+            && let Some(list) = row_loss::find_list(state, view, &ways_out.cluster, loss)
+        {
+            text.extend([". ", &row_loss::explain_consent(&list)]);
+        }
+    }
 }
 
 /// Adds the ways to each goal, best goal first, and recommends that goal if it is safe.

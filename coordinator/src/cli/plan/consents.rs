@@ -1,10 +1,13 @@
 //! On a terminal, a start asks for the consents that a printed command would carry.
 
+use std::collections::BTreeSet;
+
 use grayfin_language::translate;
 use grayfin_types::{
     edited_files::EditChoice,
     plan::{Plan, PlanRequest},
-    status_view::{ConsentOption, MissingConsent},
+    status_view::{ConsentOption, MissingConsent, Preflight},
+    text::{join_names, quoted},
 };
 
 use crate::cli::{
@@ -15,33 +18,54 @@ use crate::cli::{
 /// Asks for the missing consents, and returns the request with them. `None` if the operator stops.
 pub(super) fn ask(
     request: &PlanRequest,
-    missing: &[MissingConsent],
-    summary: &str,
+    plan: &Plan,
+    preflight: &Preflight,
+    start_question: &str,
     output: Output,
 ) -> Result<Option<PlanRequest>, Error> {
+    let acceptance = translate("A yes accepts the risks above.");
+    if !output.confirm(&format!("{acceptance}\n{}", translate(start_question)))? {
+        return Ok(None);
+    }
+
     let mut request = request.clone();
+    let missing = &preflight.missing_consents;
     if missing.iter().any(|it| it.option == ConsentOption::EditedFiles) {
-        let Some(choice) = ask_edit_choice(output)? else { return Ok(None) };
+        let Some(choice) = ask_edit_choice(plan, output)? else { return Ok(None) };
         request.edited_files = Some(choice);
     }
 
-    let preface = format!("{}\n", translate(summary));
-    let question = translate("Type a reason to accept these risks, or nothing to stop:");
-    let reason = placeholders::ask(output, &preface, &question)?;
+    let question = translate("Type a reason to continue, or nothing to stop:");
+    let reason = placeholders::ask(output, "", &question)?;
     Ok(reason.map(|reason| with_consents(request, missing, reason)))
 }
 
-fn ask_edit_choice(output: Output) -> Result<Option<EditChoice>, Error> {
-    let question = translate("Type `keep` or `replace` for the edited files, or nothing to stop:");
-    while let Some(answer) = placeholders::ask(output, "", &question)? {
-        if let Ok(choice) = answer.parse() {
+fn ask_edit_choice(plan: &Plan, output: Output) -> Result<Option<EditChoice>, Error> {
+    let edits = plan.edits.iter().flat_map(|it| it.hosts.values()).flat_map(|it| &it.files);
+    let files = edits.filter(|(_, kind)| kind.needs_choice()).map(|(path, _)| path);
+    let files = quoted(&join_names(BTreeSet::from_iter(files)));
+    Output { quiet: false, ..output }
+        .print_note(&format!("The choice applies to these edited files: {files}"));
+
+    let question = "Type `keep` or `replace` for the edited files, or nothing to stop:";
+    ask_choice(question, output, |answer| answer.parse().ok())
+}
+
+/// Asks until `parse` understands the answer. `None` if the operator stops.
+fn ask_choice<T>(
+    question: &str,
+    output: Output,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, Error> {
+    while let Some(answer) = placeholders::ask(output, "", &translate(question))? {
+        if let Some(choice) = parse(&answer) {
             return Ok(Some(choice));
         }
     }
     Ok(None)
 }
 
-pub(super) fn with_consents(
+fn with_consents(
     mut request: PlanRequest,
     missing: &[MissingConsent],
     reason: String,
@@ -51,25 +75,14 @@ pub(super) fn with_consents(
             (ConsentOption::Proof, _) => request.accept_proof = true,
             (ConsentOption::CompatRisk, _) => request.accept_compat_risk = Some(reason.clone()),
             (ConsentOption::ExpectBack, Some(digest)) => request.expect_back = vec![digest],
-            (ConsentOption::RowLoss, Some(loss)) => request = request.with_row_loss(loss),
+            (ConsentOption::Loss, Some(loss)) => request = request.with_row_loss(loss),
             // These have questions of their own.
             (
                 ConsentOption::EditedFiles | ConsentOption::RollbackRisk | ConsentOption::Vendor,
                 _,
             )
-            | (ConsentOption::ExpectBack | ConsentOption::RowLoss, None) => {}
+            | (ConsentOption::ExpectBack | ConsentOption::Loss, None) => {}
         }
     }
     PlanRequest { consent_reason: Some(reason), ..request }
-}
-
-/// Whether the answers cover `current`. The digests in the request see to what is in memory.
-pub(super) fn is_as_shown(shown: &Plan, current: &Plan) -> bool {
-    let hosts = |plan: &Plan| {
-        Vec::from_iter(plan.hosts.iter().map(|it| (it.host.clone(), it.from.clone())))
-    };
-    let edits = |plan: &Plan| plan.edits.clone().map(|it| it.hosts);
-    hosts(shown) == hosts(current)
-        && edits(shown) == edits(current)
-        && shown.files().eq(current.files())
 }

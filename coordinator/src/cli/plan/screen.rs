@@ -2,15 +2,15 @@
 
 use grayfin_language::translate;
 use grayfin_types::{
-    CheckName, NodeAlias, RolloutKind,
+    CheckName, Code, NodeAlias, RolloutKind,
     assessment::compatibility::describe_compatibility,
     host::{BackupClass, BackupPart, MemoryObject},
-    memory::{UNGROUPED_MAX, describe_objects},
+    memory::{UNGROUPED_MAX, describe_all_objects, describe_objects},
     plan::{
         CanarySpec, HostPlan, Plan, PlanResponse, RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
     reason::Observed,
-    status_view::{Check, CheckResult, Preflight, PreflightOutcome},
+    status_view::{Check, CheckResult, ConsentOption, MissingConsent, Preflight, PreflightOutcome},
     text::{format_bytes, format_duration, format_estimate, pluralize, quoted},
 };
 
@@ -111,15 +111,41 @@ pub(super) fn draw_for_consent(plan: &Plan, response: &PlanResponse, width: usiz
     append_assessment(&mut out, response, width);
 
     out.blank_line();
-    let describe = |check: &Check| match check.code {
-        Some(code) => format!("{} ({code})", check.detail),
-        None => check.detail.clone(),
-    };
-    let losses = [&preflight.start_warning, &preflight.start_loss].into_iter().flatten().cloned();
-    for risk in risks.iter().map(describe).chain(losses) {
+    for risk in describe_risks(&risks, response, &preflight) {
         out.paragraph(Tone::Wait, "risk: ", &risk, width);
     }
     out
+}
+
+/// The line of a check may leave objects out. So those are named by the consents that cover them.
+fn describe_risks(
+    blocked: &[Check],
+    response: &PlanResponse,
+    preflight: &Preflight,
+) -> Vec<String> {
+    let checks = blocked.iter().filter(|it| it.name != CheckName::MemoryLoss.as_str());
+    let mut risks = Vec::from_iter(checks.map(|check| match check.code {
+        Some(code) => format!("{} ({code})", check.detail),
+        None => check.detail.clone(),
+    }));
+
+    let consents = &preflight.missing_consents;
+    let expected = consents.iter().find(|it| it.option == ConsentOption::ExpectBack);
+    if let Some(MissingConsent { objects, .. }) = expected {
+        let count = pluralize(objects.len(), "object");
+        let names = describe_all_objects(objects);
+        risks.push(format!(
+            "no startup script mentions {count} in memory. Unless your scripts create them, one \
+             host loses them, and the rollout halts: {names}"
+        ));
+    }
+    risks.extend(preflight.start_warning.clone());
+
+    let reasons = response.findings.iter().flat_map(|it| it.decision.reasons());
+    let rows = reasons.filter(|why| why.code == Code::RowsInMemory);
+    risks.extend(rows.map(|why| format!("{} ({})", why.evidence, why.code)));
+    risks.extend(preflight.start_loss.clone());
+    risks
 }
 
 /// Draws what a rollout would do.

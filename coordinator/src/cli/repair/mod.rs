@@ -30,7 +30,7 @@ use crate::cli::{
     client::{Client, new_request_id, operator_client},
     control,
     output::{Error, Exit, Output, parse_version},
-    plan, show,
+    placeholders, plan, show,
     text::{Text, Tone},
     watch, ways_out,
 };
@@ -413,7 +413,7 @@ impl Repair<'_> {
             let answer = grayfin_types::text::replace_lookalikes(&self.output.prompt(&prompt)?)
                 .trim()
                 .to_owned();
-            if answer.is_empty() {
+            if placeholders::is_declined(&answer) {
                 return Ok(None);
             }
 

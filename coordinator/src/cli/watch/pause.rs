@@ -51,12 +51,12 @@ pub(super) async fn ask(
         return Ok(false);
     }
 
-    // A resume would also end a halt that has come since the last poll.
-    if is_same_pause(paused, &show::fetch_rollout(client, Some(&paused.id)).await?) {
+    let current = show::fetch_rollout(client, Some(&paused.id)).await?;
+    if !current.stale && is_same_pause(paused, &current) {
         let request = ControlRequest {
             request_id: new_request_id(),
             rollout: paused.id.to_string(),
-            ..control_request(ControlAction::Resume, None)
+            ..control_request(ControlAction::EndPause, None)
         };
         request_control(client, &request).await?;
     } else {

@@ -265,6 +265,7 @@ impl World {
             ControlAction::BreakLock { token } => Some(*token),
             ControlAction::Pause
             | ControlAction::Resume
+            | ControlAction::EndPause
             | ControlAction::Abort
             | ControlAction::Retry
             | ControlAction::Skip { .. }

@@ -15,7 +15,9 @@ impl World {
     ) -> Option<&'static str> {
         let (command, what) = match action {
             ControlAction::Pause => ("rollout pause", "not named when it was done: pause"),
-            ControlAction::Resume => ("rollout resume", "not named when it was done: resume"),
+            ControlAction::Resume | ControlAction::EndPause => {
+                ("rollout resume", "not named when it was done: resume")
+            }
             ControlAction::Abort => ("rollout abort", "not named when it was done: abort"),
             ControlAction::LeaveDown | ControlAction::LeaveDownAtRisk => {
                 ("--leave-down", "not named when it was done: leave-down")

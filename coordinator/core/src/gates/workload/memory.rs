@@ -112,7 +112,7 @@ pub(crate) fn expected_jobs(input: &GateInput<'_>) -> Vec<String> {
 /// that stay up.
 pub(crate) fn consent_to_store(input: &GateInput<'_>, hosts: &[HostPlan]) -> Option<ObjectList> {
     let mut consent = consent(input)?.into_owned();
-    if let Some(earlier) = object_lists::stored(input, EXPECTED_BACK).next() {
+    if let Some(earlier) = object_lists::stored(input.state, input.cluster, EXPECTED_BACK).next() {
         for host in hosts.iter().filter(|it| it.already_done) {
             consent.names.extend(earlier.for_nodes(&host.nodes, &[]).names);
         }
@@ -373,7 +373,7 @@ pub(crate) fn plan_note(input: &GateInput<'_>, plan: &Plan) -> Option<String> {
         let consent = plan
             .expected_back
             .as_ref()
-            .or_else(|| object_lists::stored(input, EXPECTED_BACK).next());
+            .or_else(|| object_lists::stored(input.state, input.cluster, EXPECTED_BACK).next());
         if did_all_come_back(input, consent.map(|it| &it.digest), names.iter()) {
             return format!("the rollout expects {count} back in memory; all came back last time");
         }

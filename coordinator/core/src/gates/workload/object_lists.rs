@@ -4,7 +4,7 @@ use std::{borrow::Cow, collections::BTreeSet};
 
 use grayfin_types::{ClusterId, host::MemoryObject, memory::ObjectList, plan::Plan};
 
-use crate::gates::GateInput;
+use crate::{gates::GateInput, state::State};
 
 /// Where a plan stores one such consent.
 pub(super) type Field = fn(&Plan) -> Option<&ObjectList>;
@@ -44,16 +44,18 @@ pub(super) fn resolve<'a>(
     if digests.contains(&current.digest.as_str()) {
         return Some(Cow::Owned(current));
     }
-    stored(input, field).find(|it| digests.contains(&it.digest.as_str())).map(Cow::Borrowed)
+    stored(input.state, input.cluster, field)
+        .find(|it| digests.contains(&it.digest.as_str()))
+        .map(Cow::Borrowed)
 }
 
 /// The lists of the cluster's earlier plans, newest first.
 pub(super) fn stored<'a>(
-    input: &GateInput<'a>,
+    state: &'a State,
+    cluster: &ClusterId,
     field: Field,
-) -> impl Iterator<Item = &'a ObjectList> {
-    let mut rollouts =
-        Vec::from_iter(input.state.rollouts.values().filter(|it| it.cluster == *input.cluster));
+) -> impl Iterator<Item = &'a ObjectList> + use<'a> {
+    let mut rollouts = Vec::from_iter(state.rollouts.values().filter(|it| it.cluster == *cluster));
     rollouts.sort_by_key(|it| it.started_ms);
     rollouts.into_iter().rev().filter_map(move |it| field(&it.plan))
 }

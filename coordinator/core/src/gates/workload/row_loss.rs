@@ -4,31 +4,51 @@
 use std::borrow::Cow;
 
 use grayfin_types::{
-    Code,
+    ClusterId, Code,
     host::MemoryObject,
-    memory::{ObjectList, describe_row_loss, is_row_loss_accepted, row_loss_digest},
+    memory::{
+        ObjectList, describe_all_objects, describe_row_loss, is_row_loss_accepted, row_loss_digest,
+    },
     reason::Reason,
     text::pluralize,
 };
 
-use crate::gates::{
-    Gate, GateInput,
-    workload::object_lists::{self, objects},
+use crate::{
+    gates::{
+        Gate, GateInput,
+        workload::object_lists::{self, Field, objects},
+    },
+    state::State,
+    view::View,
 };
 
 /// The list that a new consent would cover. It has empty and idle objects too, and those of every
 /// host, so that its digest changes neither with the traffic nor with a rollout's progress.
-fn current_list(input: &GateInput<'_>) -> ObjectList {
-    let hosts = input.state.hosts_of(input.cluster);
-    let facts = hosts.filter_map(|it| input.view.facts(&it.host, input.cluster));
+fn current_list(state: &State, view: &View, cluster: &ClusterId) -> ObjectList {
+    let facts = state.hosts_of(cluster).filter_map(|it| view.facts(&it.host, cluster));
     let memory = facts.flat_map(|it| it.value.known_memory());
-    object_lists::list_of(input.cluster, memory.filter(|it| it.unpersisted.is_some()))
+    object_lists::list_of(cluster, memory.filter(|it| it.unpersisted.is_some()))
+}
+
+const ACCEPTED: Field = |plan| plan.accepted_row_loss.as_ref();
+
+/// The list that a value of `--accept-loss` stands for: the current one, or a stored one.
+pub(crate) fn find_list(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    loss: &str,
+) -> Option<ObjectList> {
+    let digest = row_loss_digest(loss)?;
+    Some(current_list(state, view, cluster)).filter(|it| it.digest == digest).or_else(|| {
+        object_lists::stored(state, cluster, ACCEPTED).find(|it| it.digest == digest).cloned()
+    })
 }
 
 pub(crate) fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ObjectList>> {
     let digests = Vec::from_iter(input.accepted_losses.iter().filter_map(|it| row_loss_digest(it)));
-    let current_list = || current_list(input);
-    object_lists::resolve(input, |plan| plan.accepted_row_loss.as_ref(), &digests, current_list)
+    let current_list = || current_list(input.state, input.view, input.cluster);
+    object_lists::resolve(input, ACCEPTED, &digests, current_list)
 }
 
 /// The objects on the hosts to be stopped that nothing persists, and that no consent covers.
@@ -46,7 +66,7 @@ pub(super) fn refusal(input: &GateInput<'_>) -> Option<Reason> {
         return None;
     }
 
-    let loss = current_list(input).row_loss_name();
+    let loss = current_list(input.state, input.view, input.cluster).row_loss_name();
     let request = input.repeat_request().with_row_loss(loss.clone());
     let accept = if request.for_fleet && input.state.fleet.active().is_some() {
         format!("`grayfin fleet stop`, and start again with `--accept-loss {loss}`")
@@ -70,7 +90,7 @@ pub(crate) fn offer(input: &GateInput<'_>) -> Option<String> {
     if unaccepted(input).is_empty() {
         return consent(input).map(|it| it.row_loss_name());
     }
-    Some(current_list(input).row_loss_name())
+    Some(current_list(input.state, input.view, input.cluster).row_loss_name())
 }
 
 /// The objects whose rows only the consent by digest gives up.
@@ -102,11 +122,13 @@ pub(crate) fn idle_note(input: &GateInput<'_>) -> Option<String> {
     ))
 }
 
-/// The sentence above a printed command that accepts this loss.
-pub(crate) fn explain_consent(objects: &[&MemoryObject], loss: &str) -> String {
-    let count = pluralize(objects.iter().filter(|it| it.unpersisted.is_some()).count(), "object");
+/// Says what a consent gives up, above the question or the printed command that gives it.
+pub(crate) fn explain_consent(consent: &ObjectList) -> String {
+    let loss = consent.row_loss_name();
+    let count = pluralize(consent.names.len(), "object");
+    let names = describe_all_objects(&consent.names);
     format!(
         "With `--accept-loss {loss}`, the rows and messages of {count} in memory are lost unless \
-         your scripts save or reload them."
+         your scripts save or reload them: {names}"
     )
 }

@@ -137,8 +137,7 @@ fn objects_that_all_came_back_last_time_take_one_line() {
 fn preflight_counts_and_names_every_object_with_shared_tables_first() {
     let why = only_refusal(&site(with_manual_table), &request(CANARY));
     assert!(why.evidence.starts_with("40 objects"), "{why:?}");
-    let positions =
-        ["manual", "bars", "ticks12", "ticks9"].map(|it| why.evidence.find(it).unwrap());
+    let positions = ["manual", "bars", "«ticks1…ticks12»"].map(|it| why.evidence.find(it).unwrap());
     assert!(positions.is_sorted(), "{why:?}");
     assert!(
         why.remedy.find("loses one host's objects").unwrap()

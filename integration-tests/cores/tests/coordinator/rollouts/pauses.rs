@@ -134,3 +134,18 @@ fn old_nodes_that_fail_beside_new_ones_are_notified_and_the_operator_may_finish(
         assert_eq!(world.halts(), 1);
     }
 }
+
+#[test]
+fn a_yes_at_a_pause_retries_no_halt_that_has_come_meanwhile() {
+    let mut world = paused();
+    world.model.set_up(&alias("agent2"), false, world.now_ms);
+    world.until_halted();
+    world.model.set_up(&alias("agent2"), true, world.now_ms);
+    world.steps(20);
+    world.control(ControlAction::EndPause);
+    assert_eq!(world.rollout_state(), Some(RolloutState::Halted));
+
+    let mut world = paused();
+    world.control(ControlAction::EndPause);
+    world.finish(RolloutState::Succeeded);
+}

@@ -139,6 +139,7 @@ async fn ensure_units_are_back(lab: &Lab, number: u8) -> anyhow::Result<()> {
 
 /// Types the README's lines, each once, and answers what they ask.
 async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
+    const START: &str = "[y/N]";
     const REASON: &str = "Type a reason";
     const CONTINUE: &str = "Continue with the next host?";
 
@@ -185,13 +186,15 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
     terminal.run(1, add, &[]).await?;
 
     let losses = ["only in memory", "are lost unless your scripts"];
-    let screen = terminal.run(1, restart, &[(REASON, "rehearsal"), (CONTINUE, "y")]).await?;
-    ensure_shown(&screen, REASON, &losses)?;
+    let screen =
+        terminal.run(1, restart, &[(START, "y"), (REASON, "rehearsal"), (CONTINUE, "y")]).await?;
+    ensure_shown(&screen, START, &losses)?;
 
-    let answers = [("`replace` for", "keep"), (REASON, "tested on staging"), (CONTINUE, "y")];
+    let answers =
+        [(START, "y"), ("`replace` for", "keep"), (REASON, "tested on staging"), (CONTINUE, "y")];
     let screen = terminal.run(1, start, &answers).await?;
     let risks = ["does not promise", EDITED_MODULE.0, "nodes may not start"];
-    ensure_shown(&screen, "`replace` for", &[&losses[..], &risks].concat())?;
+    ensure_shown(&screen, START, &[&losses[..], &risks].concat())?;
     // Each frame of the live view ends by erasing what is below it.
     let pause = screen.split(CONTINUE).next().and_then(|it| it.rsplit("\x1b[0J").nth(1));
     let pause = pause.context("the pause is drawn")?.replace('\x1b', "^");

@@ -147,12 +147,12 @@ async fn one_preflight_and_one_start_upgrade_the_site_while_the_official_client_
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
-async fn the_plan_has_fifty_lines_at_most_and_the_next_one_lists_no_object() {
+async fn the_plan_has_fifty_lines_at_most_and_the_next_one_lists_each_object_once() {
     suite::in_lab(&options(FROM), async |lab| {
         add_packages(lab, [FROM, TO]).await?;
         let command = printed_command(lab, &["--to", TO]).await?;
         let plan = lab.cli(&["plan", "--to", TO]).await?.out;
-        ensure!(plan.lines().count() <= 50 && plan.matches("Order10").count() == 1, "{plan}");
+        ensure!(plan.lines().count() <= 50 && plan.contains("Order1…Order10"), "{plan}");
         for risk in [
             "GF0302",
             "1500 rows",
@@ -169,7 +169,8 @@ async fn the_plan_has_fifty_lines_at_most_and_the_next_one_lists_no_object() {
         let id = paste(lab, &command, "tested on staging\ny\n").await?;
         lab.wait_state(&id, RolloutState::Succeeded).await?;
         let plan = run(lab, &["plan", "--restart"], 1).await?;
-        ensure!(plan.contains("all came back last time") && !plan.contains("Order10"));
+        // Only the consent for their rows names them.
+        ensure!(plan.contains("all came back last time") && plan.matches("Order10").count() == 1);
         Ok(())
     })
     .await;
