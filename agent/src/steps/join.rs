@@ -1,6 +1,8 @@
 //! Step `join`: verifies that every node of the host runs the new version and is ready, and that no
 //! memory-only object is missing unless its loss was accepted.
 
+mod memory;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -8,22 +10,16 @@ use std::{
 
 use grayfin_agent_core::entries::JOINED_PROCESSES;
 use grayfin_types::{
-    Code, NodeAlias,
-    host::describe_unapplied,
-    host::{MemoryInventory, MemoryObject, ProcessIdentity},
-    host_sequence::node_state,
-    memory::describe_objects,
-    reason::Observed,
-    rule::check_rule,
-    text::pluralize,
-    vouch::VouchedFact,
+    Code, NodeAlias, host::ProcessIdentity, host::describe_unapplied, host_sequence::node_state,
+    reason::Observed, vouch::VouchedFact,
 };
 use tokio::time::Instant;
 
+use self::memory::ensure_nothing_lost;
 use crate::{
     host::logs::scripts::ScriptState,
     probe::node_control::{LocalNode, NodeSelfReport},
-    step_context::{Context, Key, Poller, StepError},
+    step_context::{Context, Key, StepError},
     step_summary::StepSummary,
     steps::support::{
         backup::room::blame_volume,
@@ -38,10 +34,7 @@ use crate::{
             startup_scripts::{ScriptVerdict, judge_scripts, read_script_runs},
         },
         stop::{
-            memory::{
-                TELLS_MEMORY, expected_objects, is_memory_overridden, memory_objects,
-                record_missing,
-            },
+            memory::TELLS_MEMORY,
             systemd::{move_into_scopes, start_dependent_units},
         },
     },
@@ -54,16 +47,6 @@ const STARTUP_SCRIPT_WAIT: Duration = Duration::from_secs(30);
 /// How long nodes with an unreadable version are retried. More time does not change their response,
 /// and an operator is needed.
 const UNREADABLE_VERSION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The poll interval for the memory objects of nodes that still run a startup script: they are
-/// busy.
-const SCRIPT_POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The losses that were reported to an operator.
-const REPORTED_LOST: Key<Vec<String>> = Key::new("told-lost");
-
-/// Those of them that a retry has given up.
-const GIVEN_UP: Key<Vec<String>> = Key::new("told-lost-meant");
 
 /// The coordinator watches these processes from here on, so it also learns of an exit while it was
 /// away.
@@ -254,7 +237,9 @@ async fn finish_join(
         (Ok(missing), Ok(ScriptVerdict::Accepted(warning))) => (missing, warning),
         // One halt names the loss and its cause, so that one retry accepts both.
         (Err(loss), Ok(ScriptVerdict::Failed(script))) => {
-            return Err(StepError::new(loss.code, format!("{}; {}", loss.message, script.message)));
+            // With a failed script, more than an operator's word was wrong.
+            let code = if loss.code == Code::NotRestored { Code::MemoryLoss } else { loss.code };
+            return Err(StepError::new(code, format!("{}; {}", loss.message, script.message)));
         }
         (Err(error), _) | (Ok(_), Ok(ScriptVerdict::Failed(error)) | Err(error)) => {
             return Err(error);
@@ -359,117 +344,6 @@ enum ScriptWait {
     Running,
 }
 
-/// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it
-/// was reported. Returns a summary of what stays missing.
-async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
-    let expected = expected_objects(ctx)?;
-    if expected.is_empty() && ctx.host_plan().memory.iter().all(MemoryObject::is_one_off_job) {
-        return Ok(String::new());
-    }
-
-    let (inventory, script_runs) = wait_for_objects(host, ctx, &expected).await?;
-    let Some(inventory) = inventory else { return Ok(String::new()) };
-    let lost = unaccepted_losses(&expected, &inventory, &ctx.plan().accepted_losses);
-    if !lost.is_empty() && !is_memory_overridden(ctx) {
-        ensure_given_up(ctx, &lost, script_runs)?;
-    }
-
-    record_missing(ctx, &expected, Some(&inventory))?;
-    let missing = inventory.missing(&expected);
-    if missing.is_empty() {
-        return Ok(String::new());
-    }
-    let names = describe_objects(missing.into_iter().map(MemoryObject::loss_name));
-    Ok(format!("stayed missing from memory: {names}"))
-}
-
-/// Waits until the objects are back, or their time is up. Returns the last list, and whether a
-/// script still runs.
-async fn wait_for_objects(
-    host: &HostSteps,
-    ctx: &Context,
-    expected: &[MemoryObject],
-) -> Result<(Option<MemoryInventory>, bool), StepError> {
-    let is_complete = |inventory: &MemoryInventory| {
-        unaccepted_losses(expected, inventory, &ctx.plan().accepted_losses).is_empty()
-    };
-    let next_deadline = || ctx.now() + STARTUP_SCRIPT_WAIT.min(ctx.remaining() / 2);
-    let mut deadline = next_deadline();
-    let mut script_runs = false;
-    let mut poller = Poller::default();
-    let mut progress = StartProgress::new(ctx, ctx.remaining());
-
-    loop {
-        let inventory = memory_objects(host, ctx).await;
-        if inventory.as_ref().is_ok_and(|it| it.as_ref().is_none_or(is_complete)) {
-            return Ok((inventory?, script_runs));
-        }
-
-        if inventory.is_err() || ctx.now() >= deadline {
-            let script_ran = script_runs;
-            script_runs = is_script_running(host, ctx, &mut progress).await?;
-            let has_time = ctx.remaining() > TELLS_MEMORY * 2;
-            let may_still_appear = script_ran || script_runs;
-            if !has_time || !may_still_appear {
-                return Ok((inventory?, script_runs));
-            }
-            // A script's last objects, or the next script, may appear a moment after it ends.
-            deadline = next_deadline();
-        }
-
-        if script_runs {
-            ctx.with_deadline(tokio::time::sleep(SCRIPT_POLL_INTERVAL)).await?;
-        } else {
-            poller.pause(ctx).await?;
-        }
-    }
-}
-
-/// Fails with what is lost, unless all of it was reported before and an operator retries.
-fn ensure_given_up(ctx: &Context, lost: &[String], script_runs: bool) -> Result<(), StepError> {
-    let is_listed = |key: &Key<Vec<String>>| -> Result<bool, StepError> {
-        let names =
-            BTreeSet::from_iter(ctx.read_journal(ctx.step(), key)?.pop().unwrap_or_default());
-        Ok(lost.iter().all(|name| names.contains(name)))
-    };
-    if is_listed(&GIVEN_UP)? {
-        return Ok(());
-    }
-    if ctx.is_ordered() && is_listed(&REPORTED_LOST)? {
-        return ctx.append_journal(&GIVEN_UP, &lost.to_vec());
-    }
-    ctx.append_journal(&REPORTED_LOST, &lost.to_vec())?;
-
-    let remedy = if script_runs {
-        "A startup script still runs: wait for its end, then retry. What is still missing then is \
-         given up"
-    } else {
-        "Create them again, then retry. A retry gives up what is still missing, on this host only"
-    };
-    let count = pluralize(lost.len(), "object");
-    let names = describe_objects(lost);
-    let message = format!("{count} did not come back after the restart: {names}. {remedy}");
-    Err(StepError::new(Code::MemoryLoss, message))
-}
-
-/// Whether a startup script still runs. Some take half an hour, and until they finish a node has no
-/// scheduled jobs.
-async fn is_script_running(
-    host: &HostSteps,
-    ctx: &Context,
-    progress: &mut StartProgress,
-) -> Result<bool, StepError> {
-    let mut busy_nodes = Vec::new();
-    for node in host.local_nodes(ctx, is_worker_role).await? {
-        if read_script_runs(host, ctx, &node).await?.iter().any(|it| it.state.is_open()) {
-            busy_nodes.push(node);
-        }
-    }
-    progress
-        .report_if_due(ctx, busy_nodes.iter().map(|node| (node, "its startup script still runs")));
-    Ok(!busy_nodes.is_empty())
-}
-
 /// Returns `missing`, unless an operator vouches for the fact. Vouching never counts for a node
 /// that does not respond.
 fn unless_vouched(
@@ -482,17 +356,6 @@ fn unless_vouched(
         return Some(missing);
     }
     (!ctx.is_vouched(fact)).then(|| with_remedy(ctx, fact, &missing))
-}
-
-/// Objects that are missing and whose loss nobody accepted, as `node/kind/name`.
-fn unaccepted_losses(
-    expected: &[MemoryObject],
-    inventory: &MemoryInventory,
-    accepted: &[String],
-) -> Vec<String> {
-    let is_accepted = |name: &String| check_rule("loss-noticed", accepted.contains(name));
-    let missing = inventory.missing(expected).into_iter().map(MemoryObject::loss_name);
-    missing.filter(|name| !is_accepted(name)).collect()
 }
 
 #[cfg(test)]
@@ -514,52 +377,6 @@ mod tests {
                 "{answered}"
             );
         }
-    }
-
-    #[test]
-    fn a_missing_memory_object_counts_as_lost_unless_accepted() {
-        let object = |name: &str| MemoryObject {
-            node: "node43".parse().unwrap(),
-            kind: "stream_table".into(),
-            name: name.into(),
-            survives_restart: false,
-            user: None,
-            age_ms: None,
-            publisher_peers: Vec::new(),
-            unpersisted: None,
-        };
-        let before = [object("a"), object("b"), object("c")];
-        let accepted = ["node43/stream_table/b".to_owned()];
-        assert_eq!(
-            unaccepted_losses(&before, &MemoryInventory::complete(vec![object("a")]), &accepted),
-            ["node43/stream_table/c"]
-        );
-        assert!(
-            unaccepted_losses(&[], &MemoryInventory::complete(before.to_vec()), &[]).is_empty()
-        );
-    }
-
-    #[test]
-    fn a_subscription_that_is_named_after_its_raft_group_now_is_the_same() {
-        let subscription = |name: &str| MemoryObject {
-            node: "node43".parse().unwrap(),
-            kind: "subscription".into(),
-            name: name.into(),
-            survives_restart: false,
-            user: None,
-            age_ms: None,
-            publisher_peers: Vec::new(),
-            unpersisted: None,
-        };
-        let before = [
-            subscription("10.0.0.1:8902:node43/trades/agg"),
-            subscription("10.0.0.1:8902:node43/quotes/agg"),
-        ];
-        let now = [subscription("prod_2/trades/agg"), subscription("10.0.0.2:8902:x/quotes/agg")];
-        assert_eq!(
-            unaccepted_losses(&before, &MemoryInventory::complete(now.to_vec()), &[]),
-            ["node43/subscription/10.0.0.1:8902:node43/quotes/agg"]
-        );
     }
 
     #[test]

@@ -229,7 +229,7 @@ async fn an_old_job_that_the_operator_expects_back_is_compared() {
     host.adjust_plan = |plan| plan.expected_jobs = vec![job("collect20270103").loss_name()];
     quiesce(&host).await.unwrap();
     start_empty(&host).await;
-    assert!(join(&host).await.unwrap_err().contains("/collect20270103"));
+    assert!(join(&host).await.unwrap_err().message.contains("/collect20270103"));
 }
 
 #[tokio::test]
@@ -259,7 +259,7 @@ async fn the_override_holds_and_what_it_gives_up_is_named() {
 }
 
 /// Runs `join` with a limit in which a missing object is noticed soon.
-async fn join(host: &Host) -> Result<String, String> {
+async fn join(host: &Host) -> Result<String, StepError> {
     within_some_limit("the comparison", async |limit: Duration| {
         let ctx = host.context(Step::Join).for_step(
             Step::Join,
@@ -269,7 +269,9 @@ async fn join(host: &Host) -> Result<String, String> {
         );
         match host.steps.execute(Step::Join, &ctx).await {
             Ok(summary) => Some(Ok(summary.to_string())),
-            Err(error) => (error.code == Code::MemoryLoss).then_some(Err(error.message)),
+            Err(error) => {
+                matches!(error.code, Code::MemoryLoss | Code::NotRestored).then_some(Err(error))
+            }
         }
     })
     .await
@@ -302,7 +304,8 @@ async fn objects_that_are_expected_back_permit_the_stop_and_are_compared() {
     assert_eq!(reported_missing(&host, Step::Quiesce), ["node43/stream_table/dropped"]);
 
     start_empty(&host).await;
-    let message = join(&host).await.unwrap_err();
+    let StepError { code, message, .. } = join(&host).await.unwrap_err();
+    assert_eq!(code, Code::NotRestored, "only the operator has said that they come back");
     assert!(message.starts_with("2 objects") && !message.contains("dropped"), "{message}");
 
     // The operator creates one again, and the retry gives up the other.
@@ -328,5 +331,6 @@ async fn memory_objects_lost_in_an_undone_stop_are_still_expected_back() {
 
     quiesce(&host).await.unwrap();
     start_empty(&host).await;
-    assert!(join(&host).await.unwrap_err().contains("/manual"));
+    let error = join(&host).await.unwrap_err();
+    assert!(error.code == Code::MemoryLoss && error.message.contains("/manual"), "{error}");
 }

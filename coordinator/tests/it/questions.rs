@@ -249,7 +249,8 @@ fn draw_objects(lab: &Lab, rng: &mut StdRng) -> Vec<MemoryObject> {
             objects.extend(rng.random_bool(0.95).then_some(object));
         }
     }
-    objects.push(table(alias("node", &lab.world.hosts()[0]), "orders", Unpersisted::Rows(1)));
+    let scratch = table(alias("node", &lab.world.hosts()[0]), "scratch", Unpersisted::Rows(1));
+    objects.push(MemoryObject { survives_restart: false, ..scratch });
     objects
 }
 
@@ -287,7 +288,8 @@ fn whatever_an_answer_accepts_was_on_the_screen_above_it() {
         common::process(async {
             let (running, _fakes) =
                 site(&lab, |facts| facts.nodes_without_script = Some([].into())).await;
-            let screen = typed(&lab, &RESTART, "y\ntested").await;
+            let choice = if seed % 2 == 0 { "lose" } else { "expect" };
+            let screen = typed(&lab, &RESTART, &format!("y\n{choice}\ntested")).await;
             let plan = plans(&running).pop().unwrap_or_else(|| panic!("{seed}: {screen}"));
 
             let (above, _) = screen.split_once("[y/N]").unwrap();
@@ -295,11 +297,30 @@ fn whatever_an_answer_accepts_was_on_the_screen_above_it() {
                 let risks = above.split("risk: ").filter(|risk| risk.contains(words));
                 BTreeSet::from_iter(risks.flat_map(named_objects))
             };
-            let expected = plan.expected_back.map(|it| it.names).unwrap_or_default();
-            assert_eq!(shown_as("Unless your scripts create them"), expected, "{seed}");
-            assert_eq!(shown_as("rows and messages of"), plan.accepted_row_loss.unwrap().names);
-            assert_eq!(plan.accepted_losses, [""; 0]);
+            let mut expected = shown_as("Unless your scripts create them");
+            let mut lost = shown_as("They are lost");
+            if choice == "expect" {
+                expected.append(&mut lost);
+            }
+            assert_eq!(plan.expected_back.map(|it| it.names).unwrap_or_default(), expected);
+            assert_eq!(BTreeSet::from_iter(plan.accepted_losses), lost, "{seed}");
+            assert_eq!(plan.accepted_row_loss.unwrap().names, shown_as("rows and messages of"));
             running.stop().await.unwrap();
         });
     }
+}
+
+#[test]
+fn the_choice_for_shared_tables_can_be_declined() {
+    let lab = Lab::new();
+    let scratch = table(alias("node", &lab.world.hosts()[0]), "scratch", Unpersisted::Rows(3));
+    lab.world.memory.lock().unwrap().push(MemoryObject { survives_restart: false, ..scratch });
+    common::process(async {
+        let (running, _fakes) = lab.up().await;
+        for answers in ["y\nno", "y\n取消", "y\n\n", "y\ntested\nno"] {
+            let screen = typed(&lab, &RESTART, answers).await;
+            assert!(plans(&running).is_empty() && screen.contains("`lose`"), "{answers}: {screen}");
+        }
+        running.stop().await.unwrap();
+    });
 }

@@ -143,6 +143,11 @@ pub const fn is_shared_kind(kind: &ObjectKind) -> bool {
     matches!(kind, ObjectKind::SharedTable | ObjectKind::SharedDict)
 }
 
+/// The same for a value of `--accept-loss`.
+pub fn is_shared_name(name: &str) -> bool {
+    is_shared_kind(&split_name(name).1.into())
+}
+
 /// Lists objects. Nodes that have the same ones share an entry, and shared tables come first.
 pub fn describe_objects(names: impl IntoIterator<Item: AsRef<str>>) -> String {
     list_objects(names, LISTED_MAX)

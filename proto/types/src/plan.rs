@@ -514,6 +514,16 @@ impl Plan {
         self.accepted_losses.iter().any(|it| it == SHORT_JOBS)
     }
 
+    /// The code for objects that are missing after a start. An operator's word that they would come
+    /// back is no evidence against the version; a startup script that names one of them is.
+    pub fn code_for_missing(&self, missing: &[&MemoryObject]) -> Code {
+        let rests_on_word = |object: &&MemoryObject| {
+            self.expected_back.as_ref().is_some_and(|it| it.covers(object))
+                || self.expected_jobs.contains(&object.loss_name())
+        };
+        if missing.iter().all(rests_on_word) { Code::NotRestored } else { Code::MemoryLoss }
+    }
+
     /// Every value of `--accept-loss`.
     pub fn loss_consents(&self) -> Vec<String> {
         let row_loss = self.accepted_row_loss.iter().map(ObjectList::row_loss_name);

@@ -226,6 +226,8 @@ codes! {
     WorkloadFails = "GF0449", DatabaseAdmin, "part of the workload keeps failing, or test rows are lost";
     RowsInMemory = "GF0450", You, "a restart would lose rows that are only in memory";
     JobsOverlap = "GF0451", You, "a host is never without a batch job";
+    NotRestored = "GF0453", You, "your scripts have not restored an object in memory";
+    AwaitingObjects = "GF0454", Automatic, "objects in memory are not back yet";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";

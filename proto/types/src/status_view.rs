@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Code, HostId, Remedy,
     health::ClusterHealth,
+    memory::is_shared_name,
     reason::Responsible,
     reason::{CheckDecision, CheckReport},
     serving::{Latency, MemoryUsage},
@@ -370,6 +371,13 @@ pub struct MissingConsent {
     /// The objects in memory that it covers, as `NODE/KIND/NAME`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub objects: BTreeSet<String>,
+}
+
+impl MissingConsent {
+    /// The shared table or dictionary that it gives up.
+    pub fn lost_table(&self) -> Option<&String> {
+        self.value.as_ref().filter(|it| self.option == ConsentOption::Loss && is_shared_name(it))
+    }
 }
 
 /// The summary of all preflight checks.

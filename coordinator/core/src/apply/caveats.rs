@@ -7,6 +7,7 @@ use crate::{
     apply::Applier,
     state::{
         Rollout,
+        code_policy::code_policy,
         commands::Response,
         workload::{LossKind, PendingLosses, subscription_name},
     },
@@ -16,7 +17,7 @@ impl Applier<'_> {
     /// Called at a resume. One that ends a halt with another cause accepts nothing.
     pub(super) fn accept_pending_losses(&mut self, id: &RolloutId) {
         let Some(rollout) = self.state.rollouts.get_mut(id) else { return };
-        let is_for_losses = |code| matches!(code, Code::MemoryLoss | Code::FeedStopped);
+        let is_for_losses = |code| code_policy(code).lacks_objects() || code == Code::FeedStopped;
         if rollout.halt.reason.as_ref().is_some_and(|why| !is_for_losses(why.code)) {
             return;
         }

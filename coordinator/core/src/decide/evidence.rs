@@ -50,20 +50,19 @@ impl RolloutDecider<'_> {
             return false;
         }
         let input = GateInput { hosts: std::slice::from_ref(host), ..input };
-        let losses: PendingLosses = evidence::assess(&input, Aspect::Memory)
-            .into_iter()
-            .filter(|it| matches!(it.evidence, EvidenceState::Fails(_, Reaction::Halt)))
-            .filter_map(|it| Some((it.object?, LossKind::Gone)))
-            .collect();
-        if losses.is_empty() {
+        let mut outcomes = evidence::assess(&input, Aspect::Memory);
+        outcomes.retain(|it| matches!(it.evidence, EvidenceState::Fails(_, Reaction::Halt)));
+        let Some(code) = outcomes.first().and_then(|it| Some(it.evidence.failure()?.code)) else {
             return false;
-        }
+        };
 
+        let losses: PendingLosses =
+            outcomes.into_iter().filter_map(|it| Some((it.object?, LossKind::Gone))).collect();
         let count = pluralize(losses.len(), "object");
         let names = describe_objects(losses.keys());
         let evidence = format!("{count} did not come back with the repair either: {names}");
         let remedy = halt_remedy(&self.rollout.cluster);
-        let reason = Reason::new(Code::MemoryLoss, host.as_str(), evidence, remedy);
+        let reason = Reason::new(code, host.as_str(), evidence, remedy);
         self.halt_for_losses(reason, losses);
         true
     }

@@ -325,6 +325,10 @@ fn main_timeout_cause(waiting: &[Reason]) -> Option<&Reason> {
 fn step_problem_remedy(code: Code) -> Remedy {
     if code == Code::VolumeSilent {
         "see whether its server runs: the host agent continues as soon as it answers".into()
+    } else if code == Code::AwaitingObjects {
+        Remedy::automatic(
+            "it continues automatically when they are back, and halts if they are not",
+        )
     } else if code == Code::NodeHung {
         Remedy::automatic("it continues automatically when the process answers or has ended")
     } else {

@@ -14,7 +14,9 @@ use crate::{
     apply::failures::halt_causes::{add_cause, follows_from_exit, is_node_symptom},
     decide::RolloutDecider,
     gates::{
-        self, Gate, GateInput, GatePhase, evidence::memory::missing_objects, new_version::old_nodes,
+        self, Gate, GateInput, GatePhase,
+        evidence::memory::{missing_code, missing_objects},
+        new_version::old_nodes,
     },
     state::{code_policy::code_policy, commands::Cmd},
 };
@@ -132,16 +134,20 @@ impl RolloutDecider<'_> {
 /// Each missing object has a reason of its own, with its name as the subject. A failure keeps only
 /// the evidence of one reason, so that must name them all.
 fn merge_missing_objects(input: &GateInput<'_>, causes: &mut Vec<Reason>) {
-    let Some(position) = causes.iter().position(|why| why.code == Code::MemoryLoss) else { return };
+    let lacks_objects = |why: &Reason| code_policy(why.code).lacks_objects();
+    let Some(position) = causes.iter().position(lacks_objects) else { return };
     let Some(facts) = input.host().and_then(|host| input.host_facts(host).ok()) else { return };
     let missing = missing_objects(input, facts);
     if missing.is_empty() {
         return;
     }
 
+    // A host agent may have seen more than the missing objects, such as a failed script.
+    let is_urgent = causes.iter().any(|why| why.code == Code::MemoryLoss);
+    let code = if is_urgent { Code::MemoryLoss } else { missing_code(input, facts, &missing) };
     let names = describe_objects(missing.into_iter().map(MemoryObject::loss_name));
     let evidence = format!("missing from memory since the restart: {names}");
     let remedy = causes.remove(position).remedy;
-    causes.retain(|why| why.code != Code::MemoryLoss);
-    causes.insert(position, Reason::new(Code::MemoryLoss, facts.host.as_str(), evidence, remedy));
+    causes.retain(|why| !lacks_objects(why));
+    causes.insert(position, Reason::new(code, facts.host.as_str(), evidence, remedy));
 }

@@ -96,7 +96,7 @@ pub fn build(
     };
     let mut response = build_plan(request);
 
-    let start = next_step::start_command(view, request, &response, build_plan);
+    let start = next_step::start_command(state, view, request, &response, build_plan);
     if let Some((preflight, start)) = response.preflight.as_mut().zip(start) {
         preflight.start_command = Some(start.command);
         preflight.missing_consents = start.consents;

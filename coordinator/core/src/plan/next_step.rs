@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use grayfin_types::{
     CheckName, Code,
     edited_files::{EditChoice, EditPlan},
-    host::{HostFacts, MemoryObject},
-    memory::{ObjectList, describe_all_objects, is_job_name, is_shared_kind, row_loss_digest},
+    memory::{
+        ObjectList, describe_all_objects, is_job_name, is_shared_kind, is_shared_name,
+        row_loss_digest,
+    },
     plan::{Plan, PlanRequest, PlanResponse},
     rollback::RollbackConsent,
     start_command::YOUR_REASON,
@@ -20,6 +22,7 @@ use crate::{
         self, Gate, GateInput,
         workload::{memory, row_loss},
     },
+    state::State,
     view::View,
 };
 
@@ -33,15 +36,18 @@ pub(super) struct StartCommand {
 }
 
 /// Returns the start command with the missing consents added, if `build_plan` finds the request
-/// ready with them. A request with an override or a loss by name gets no command to paste, because
-/// those switch a check off. Nor does one that names a job, which only the operator can know.
+/// ready with them. A request with an override gets no command to paste, because that switches a
+/// check off. Nor does one that gives up more than shared tables and rows, or that names a job,
+/// which only the operator can know.
 pub(super) fn start_command(
+    state: &State,
     view: &View,
     request: &PlanRequest,
     response: &PlanResponse,
     build_plan: impl Fn(&PlanRequest) -> PlanResponse,
 ) -> Option<StartCommand> {
-    let has_named_loss = request.accept_losses.iter().any(|it| row_loss_digest(it).is_none());
+    let has_named_loss =
+        request.accept_losses.iter().any(|it| row_loss_digest(it).is_none() && !is_shared_name(it));
     let has_named_job = request.expect_back.iter().any(|it| is_job_name(it));
     if !request.overrides.is_empty() || has_named_loss || has_named_job {
         return None;
@@ -54,14 +60,10 @@ pub(super) fn start_command(
     let reasons = gates::failures(&response.findings);
     let lacks = |code| reasons.iter().any(|why| why.code == code);
 
-    let pending_hosts = plan.hosts.iter().filter(|it| !it.already_done);
-    let reports = pending_hosts.filter_map(|it| view.facts(&it.host, &plan.cluster));
-    let hosts = Vec::from_iter(reports.map(|it| &it.value));
-    if lacks(Code::MemoryLoss) && !hosts.iter().copied().all(may_recreate_objects) {
-        return None;
-    }
-
     let mut completed = with_missing_consents(request, plan, preflight, lacks)?;
+    if lacks(Code::MemoryLoss) {
+        completed = with_object_consents(state, view, completed, plan, preflight)?;
+    }
 
     // The placeholder of the vendor's reference confirms nothing, so the trial needs another value.
     let mut candidate = completed.clone();
@@ -79,7 +81,7 @@ pub(super) fn start_command(
     Some(StartCommand {
         command: completed.start_command() + " --watch",
         consents: added_consents(request, &candidate, accepted),
-        warning: (!completed.expect_back.is_empty()).then(|| loss_warning(&hosts)),
+        warning: loss_warning(request, &completed, preflight),
         loss: row_loss.map(row_loss::explain_consent),
     })
 }
@@ -133,30 +135,64 @@ fn added_consents(
     consents
 }
 
-/// Whether each node is known to have a startup script, if it has objects that none mentions.
-fn may_recreate_objects(host: &HostFacts) -> bool {
-    match host.nodes_without_script {
-        Some(_) => memory::nodes_without_script(host).next().is_none(),
-        None => !host.known_memory().iter().any(memory::is_unmentioned),
+/// Adds the consents for the objects that no script mentions. Shared tables and dictionaries are
+/// mostly made by hand, so they are given up unless they came back last time. The others are
+/// expected back. Returns `None` if such a one is on a node that may have no startup script.
+fn with_object_consents(
+    state: &State,
+    view: &View,
+    mut request: PlanRequest,
+    plan: &Plan,
+    preflight: &Preflight,
+) -> Option<PlanRequest> {
+    let returned = memory::returned_objects(state, &plan.cluster);
+    for host in plan.hosts.iter().filter(|it| !it.already_done) {
+        let without_script = &view.facts(&host.host, &plan.cluster)?.value.nodes_without_script;
+        for object in host.memory.iter().filter(|it| memory::is_unmentioned(it)) {
+            let name = object.loss_name();
+            let is_shared = is_shared_kind(&object.kind);
+            if plan.accepted_losses.contains(&name) {
+                continue;
+            }
+            if is_shared && !returned.contains(&name) {
+                request.accept_losses.push(name);
+            } else if is_shared || !without_script.as_ref()?.contains(&object.node) {
+                request.expect_back = Vec::from_iter(preflight.expect_back.clone());
+            } else {
+                return None;
+            }
+        }
     }
+    Some(request)
 }
 
-fn loss_warning(hosts: &[&HostFacts]) -> String {
-    let objects = hosts.iter().flat_map(|it| it.known_memory());
-    let shared = objects.filter(|it| memory::is_unmentioned(it) && is_shared_kind(&it.kind));
-    let names = Vec::from_iter(shared.map(MemoryObject::loss_name));
-    if names.is_empty() {
-        return "With `--expect-back`, objects that were made by hand will be lost.".to_owned();
+/// The objects that the command for `completed` may lose, beyond those that `request` names.
+fn loss_warning(
+    request: &PlanRequest,
+    completed: &PlanRequest,
+    preflight: &Preflight,
+) -> Option<String> {
+    let mut warnings = Vec::new();
+    if !completed.expect_back.is_empty() {
+        warnings
+            .push("With `--expect-back`, objects that were made by hand will be lost.".to_owned());
     }
-    let names = describe_all_objects(names);
-    format!(
-        "Shared tables that were made by hand will be lost. No startup script mentions these: \
-         {names}"
-    )
+
+    let mut tables = Vec::from_iter(completed.accept_losses.iter().filter(|it| is_shared_name(it)));
+    tables.retain(|it| !request.accept_losses.contains(it));
+    if let Some(digest) = preflight.expect_back.as_ref().filter(|_| !tables.is_empty()) {
+        let names = describe_all_objects(tables);
+        warnings.push(format!(
+            "No startup script mentions these shared tables and dictionaries, so the command \
+             accepts their loss: {names}. If your scripts create them, leave their `--accept-loss` \
+             out, and give `--expect-back {digest}`."
+        ));
+    }
+    (!warnings.is_empty()).then(|| warnings.join(" "))
 }
 
-/// Returns `request` with the consent for each code that it `lacks`, except for the vendor's
-/// confirmation. Returns `None` if one of them is not safe to suggest.
+/// Returns `request` with the consent for each code that it `lacks`, except for objects and the
+/// vendor's confirmation. Returns `None` if one of them is not safe to suggest.
 fn with_missing_consents(
     request: &PlanRequest,
     plan: &Plan,
@@ -167,9 +203,6 @@ fn with_missing_consents(
     completed.accept_proof |= lacks(Code::ProofNew);
     if lacks(Code::CompatRisk) {
         completed.accept_compat_risk = Some(YOUR_REASON.to_owned());
-    }
-    if lacks(Code::MemoryLoss) {
-        completed.expect_back = preflight.expect_back.iter().cloned().collect();
     }
     // Also while the tables are empty: rows that arrive at night would halt the rollout. A repair
     // that inherits the consent needs none.

@@ -86,6 +86,8 @@ pub struct CodePolicy {
     /// `None` if it fails nothing.
     pub failure: Option<FailureRule>,
     pub fleet_stop: FleetStop,
+    /// It fails the host, and is no evidence against the version.
+    pub spares_version: bool,
     /// It results from probing the nodes that are up. A host that is refused its stop for it goes
     /// back into the queue.
     pub is_probe_result: bool,
@@ -118,6 +120,7 @@ const fn blameless(
         urgency,
         failure: None,
         fleet_stop,
+        spares_version: false,
         is_probe_result: false,
         offers_rollback: false,
         wait_class,
@@ -163,6 +166,10 @@ impl CodePolicy {
         Self { fleet_stop, ..self }
     }
 
+    const fn spares_version(self) -> Self {
+        Self { spares_version: true, ..self }
+    }
+
     const fn probed(self) -> Self {
         Self { is_probe_result: true, ..self }
     }
@@ -198,6 +205,11 @@ impl CodePolicy {
     /// The check that can see this failure.
     pub fn check(self) -> Option<Gate> {
         self.failure.map(|rule| rule.check)
+    }
+
+    /// Whether it is about objects in memory that a host lacks, or would lose.
+    pub fn lacks_objects(self) -> bool {
+        self.check() == Some(Gate::MemoryLoss)
     }
 
     pub fn is_recorded(self, recording: Recording) -> bool {
@@ -300,6 +312,8 @@ pub const fn code_policy(code: Code) -> CodePolicy {
         Code::GroupBehind => unknown(Gate::GroupsCaughtUp, CanWait, Other).routine(),
         Code::GroupAtRisk => unknown(Gate::GroupsCaughtUp, CanWait, Person),
         Code::GraphStopped => unknown(Gate::StreamGraphs, Urgent, Person),
+        // Only an operator has said that these objects would come back.
+        Code::NotRestored => unknown(Gate::MemoryLoss, CanWait, Person).spares_version(),
         Code::NodeLost | Code::PossibleOutage => unknown(Gate::NodesUp, Urgent, Person).alarm(),
         Code::NodeDown | Code::PartitionCapacity => unknown(Gate::NodesUp, CanWait, Person),
         Code::ScriptFailed
@@ -393,6 +407,7 @@ pub const fn code_policy(code: Code) -> CodePolicy {
 
         // Nothing has failed: a wait, a refused request, or advice.
         Code::LastServing => wait(CanWait, Person).probed().stops_fleet(Always),
+        Code::AwaitingObjects => wait(CanWait, Step),
         Code::CanaryDown => wait(CanWait, Other).stops_fleet(Never),
         Code::FactUnknown | Code::FactStale => {
             wait(CanWait, Other).unobserved().clears_in_seconds()

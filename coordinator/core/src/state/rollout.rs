@@ -327,7 +327,7 @@ impl Rollout {
     /// The host on which a retry would give up memory-only objects.
     pub(crate) fn host_lacking_objects(&self) -> Option<&HostId> {
         let is_lacking = (self.has_failed_start() || !self.pending_losses.is_empty())
-            && self.halt.causes.iter().any(|why| why.code == Code::MemoryLoss);
+            && self.halt.causes.iter().any(|why| code_policy(why.code).lacks_objects());
         self.current_host().filter(|_| is_lacking).map(|run| &run.host)
     }
 

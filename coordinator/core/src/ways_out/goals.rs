@@ -578,7 +578,7 @@ impl Situation<'_> {
                             self.failed_step().and_then(HostRun::sequence),
                             Some(SequenceState::Failed { step, code, .. })
                                 if !is_failed_start(*step, *code)
-                                    && code_policy(*code).check() != Some(Gate::MemoryLoss)
+                                    && !code_policy(*code).lacks_objects()
                                     && !matches!(code, Code::RowsInMemory | Code::JobsOverlap)
             )
     }

@@ -139,7 +139,14 @@ fn describe_risks(
              host loses them, and the rollout halts: {names}"
         ));
     }
-    risks.extend(preflight.start_warning.clone());
+    let tables = Vec::from_iter(consents.iter().filter_map(MissingConsent::lost_table));
+    if !tables.is_empty() {
+        let names = describe_all_objects(tables);
+        risks.push(format!(
+            "no startup script mentions these shared tables and dictionaries. They are lost, \
+             unless your scripts create them: {names}"
+        ));
+    }
 
     let reasons = response.findings.iter().flat_map(|it| it.decision.reasons());
     let rows = reasons.filter(|why| why.code == Code::RowsInMemory);

@@ -57,6 +57,7 @@ pub(super) fn for_wait(status: &RolloutStatus) -> Option<Vec<String>> {
         }
     }
 
-    let lacks_objects = status.waiting.iter().any(|why| why.code == Code::MemoryLoss);
+    let lacks_objects =
+        status.waiting.iter().any(|why| matches!(why.code, Code::MemoryLoss | Code::NotRestored));
     (status.state == RolloutState::Halted && lacks_objects).then_some(retry)
 }

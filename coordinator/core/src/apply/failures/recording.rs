@@ -14,7 +14,6 @@ use crate::{
     state::{
         FailedHost, Failure, FailureCause, HostRun, Rollout, State, VERSIONS_MAX,
         code_policy::{Cause, Recording, code_policy},
-        gate::Gate,
     },
 };
 
@@ -255,8 +254,7 @@ impl Applier<'_> {
         let nodes: Vec<NodeAlias> = unstarted.map(|it| it.alias.clone()).chain(node).collect();
 
         // If in-memory objects were lost, record those that should have survived the restart.
-        let lacks_memory =
-            code_policy(why.code).failure.is_some_and(|it| it.check == Gate::MemoryLoss);
+        let lacks_memory = code_policy(why.code).lacks_objects();
         let mut memory =
             if lacks_memory { objects_meant_to_survive(rollout, host) } else { Vec::new() };
 
@@ -275,6 +273,7 @@ impl Applier<'_> {
         let tries_version = rollout.plan.kind().is_upgrade()
             || restarts_failed_upgrade(self.state, &rollout.plan, failure);
         tries_version
+            && !code_policy(why.code).spares_version
             && !spares_version(rollout, why)
             && !only_checks_undo(self.state, &rollout.plan)
     }

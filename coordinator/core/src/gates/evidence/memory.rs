@@ -33,9 +33,10 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Vec<Outcome<'a>> {
             outcomes.push(Outcome::overall(EvidenceState::Works));
         }
 
+        let code = facts.map_or(Code::MemoryLoss, |it| missing_code(input, it, &missing));
         outcomes.extend(missing.into_iter().map(|object| Outcome {
             object: Some(object.loss_name()),
-            ..Outcome::of_node(&object.node, judge_missing(input, host, object))
+            ..Outcome::of_node(&object.node, judge_missing(input, host, object, code))
         }));
         let run = input.rollout.and_then(|rollout| rollout.host(host));
         outcomes.extend(run.into_iter().flat_map(|it| &it.missing_objects).map(|name| Outcome {
@@ -46,7 +47,12 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Vec<Outcome<'a>> {
     outcomes
 }
 
-fn judge_missing(input: &GateInput<'_>, host: &HostId, object: &MemoryObject) -> EvidenceState {
+fn judge_missing(
+    input: &GateInput<'_>,
+    host: &HostId,
+    object: &MemoryObject,
+    code: Code,
+) -> EvidenceState {
     let is_owed = owed_objects(input, host).contains(object);
     let remedy = if is_owed {
         let target = acknowledge_target(input.state, input.cluster, host);
@@ -58,7 +64,7 @@ fn judge_missing(input: &GateInput<'_>, host: &HostId, object: &MemoryObject) ->
         "create it by hand; the node's log has the errors of startup.dos".to_owned()
     };
     let evidence = "it was there before the restart, and is missing now";
-    let why = Reason::new(Code::MemoryLoss, object.loss_name(), evidence, remedy);
+    let why = Reason::new(code, object.loss_name(), evidence, remedy);
 
     let soak = input.rollout.and_then(|rollout| input.view.soaks.get(&rollout.id));
     if soak.is_none_or(|it| input.now_ms.saturating_sub(it.began_ms) < GRACE_MS) {
@@ -114,6 +120,19 @@ pub(crate) fn missing_objects<'a>(
         !check_rule("memory-there-again", is_given_up || input.accepted_losses.contains(&name))
     });
     missing
+}
+
+/// The one code for all that a host lacks. What it owes from an earlier halt is as urgent as then.
+pub(crate) fn missing_code(
+    input: &GateInput<'_>,
+    facts: &HostFacts,
+    missing: &[&MemoryObject],
+) -> Code {
+    let record = input.state.failed_host(input.cluster, &facts.host);
+    let owed_calmly = record.filter(|it| !it.codes.contains(&Code::MemoryLoss));
+    let mut missing = missing.to_vec();
+    missing.retain(|object| owed_calmly.is_none_or(|it| !it.memory.contains(object)));
+    input.rollout.map_or(Code::MemoryLoss, |it| it.plan.code_for_missing(&missing))
 }
 
 /// What a failed host had. No later plan lists what it has lost.

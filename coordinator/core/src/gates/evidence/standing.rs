@@ -112,6 +112,7 @@ fn seen_failures(input: &GateInput<'_>, rollout: &Rollout) -> Vec<StandingFailur
                 && it.object.as_ref().is_some_and(|name| rollout.pending_losses.contains_key(name))
         })
         .filter_map(|it| Some(StandingFailure::new(it.evidence.failure()?, it.node)))
+        .filter(|it| it.code != Code::NotRestored)
         .collect()
 }
 

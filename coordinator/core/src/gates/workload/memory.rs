@@ -6,14 +6,13 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use grayfin_types::{
-    Code, HostId, NodeAlias, ObjectKind,
+    ClusterId, Code, HostId, NodeAlias, ObjectKind,
     host::{HostFacts, MemoryObject},
     memory::{
         ObjectList, SHORT_JOBS, UNGROUPED_MAX, describe_objects, is_job_name, is_shared_kind,
     },
     plan::{HostPlan, Plan},
     reason::{CheckDecision, CheckReport, Observed, Reason},
-    rollout::RolloutState,
     rule::check_rule,
     text::{join_names, pluralize, shell_quote},
     vouch::VouchedFact,
@@ -27,6 +26,7 @@ use crate::gates::{
         pipelines, row_loss,
     },
 };
+use crate::state::State;
 
 pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
     let consent = consent(input);
@@ -183,7 +183,7 @@ pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [CheckReport])
     let request = input.repeat_request();
     let is_routine = request.expect_back.is_empty()
         && !request.for_fleet
-        && did_all_come_back(input, Some(&list.digest), uncovered.iter().map(|why| &why.subject));
+        && did_all_come_back(input, uncovered.iter().map(|why| &why.subject));
 
     if is_routine && !uncovered.is_empty() {
         let count = pluralize(uncovered.len(), "object");
@@ -205,40 +205,42 @@ pub(crate) fn offer_consent(input: &GateInput<'_>, findings: &mut [CheckReport])
     if is_needed { Some(list.digest) } else { consent_digest }
 }
 
-/// Whether the cluster's last rollout had the same `--expect-back`, and saw each of these objects
-/// again after its restart.
 fn did_all_come_back<'n>(
     input: &GateInput<'_>,
-    digest: Option<&String>,
     mut names: impl Iterator<Item = &'n String>,
 ) -> bool {
-    let rollouts = input.state.rollouts.values();
-    let rollouts =
-        rollouts.filter(|it| it.cluster == *input.cluster && it.plan.kind().controls_nodes());
-    let Some(last) = rollouts.max_by_key(|it| it.started_ms) else { return false };
-    let has_same_digest = last.plan.expected_back.as_ref().map(|it| &it.digest) == digest;
     // The scripts may have been removed since.
     let mut facts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
-    if last.state != RolloutState::Succeeded
-        || !has_same_digest
-        || last.plan.is_overridden(Gate::MemoryLoss)
-        || facts.any(|it| nodes_without_script(it).next().is_some())
-    {
-        return false;
-    }
+    let returned = returned_objects(input.state, input.cluster);
+    facts.all(|it| nodes_without_script(it).next().is_none())
+        && names.all(|name| returned.contains(name))
+}
 
+/// The objects that came back by themselves when their host was last restarted, whether they were
+/// expected or given up. In a halt somebody may have created them by hand.
+pub(crate) fn returned_objects(state: &State, cluster: &ClusterId) -> BTreeSet<String> {
     let mut returned = BTreeSet::new();
-    for host_plan in last.plan.hosts.iter().filter(|it| !it.already_done) {
-        let Some(run) = last.host(&host_plan.host) else { continue };
-        let expected = host_plan.memory.iter().filter(|it| it.survives_restart);
-        returned.extend(expected.map(MemoryObject::loss_name).filter(|name| {
+    for host in state.hosts_of(cluster).map(|it| &it.host) {
+        let rollouts = state.rollouts.values();
+        let rollouts =
+            rollouts.filter(|it| it.cluster == *cluster && it.plan.kind().controls_nodes());
+        let runs = rollouts.filter_map(|rollout| Some((rollout, rollout.host(host)?)));
+        let restarts = runs.filter(|(_, run)| run.gone_before_stop.is_some());
+        let Some((last, run)) = restarts.max_by_key(|(_, run)| run.token) else { continue };
+        let was_compared =
+            run.soaked && run.vouches.is_empty() && !last.plan.is_overridden(Gate::MemoryLoss);
+        if !was_compared || last.halt.at_ms.is_some() {
+            continue;
+        }
+
+        let objects = last.plan.host(host).into_iter().flat_map(|it| &it.memory);
+        returned.extend(objects.map(MemoryObject::loss_name).filter(|name| {
             !run.missing_objects.contains(name)
                 && !run.was_gone_before_stop(name)
                 && !last.caveats.given_up.contains(name)
-                && !last.plan.accepted_losses.contains(name)
         }));
     }
-    names.all(|name| returned.contains(name))
+    returned
 }
 
 fn merge_reasons(input: &GateInput<'_>, reasons: &[Reason]) -> Reason {
@@ -369,12 +371,7 @@ pub(crate) fn plan_note(input: &GateInput<'_>, plan: &Plan) -> Option<String> {
 
     (!names.is_empty()).then(|| {
         let count = pluralize(names.len(), "object");
-        // Without a consent, this lists only what the scripts name.
-        let consent = plan
-            .expected_back
-            .as_ref()
-            .or_else(|| object_lists::stored(input.state, input.cluster, EXPECTED_BACK).next());
-        if did_all_come_back(input, consent.map(|it| &it.digest), names.iter()) {
+        if did_all_come_back(input, names.iter()) {
             return format!("the rollout expects {count} back in memory; all came back last time");
         }
         let names = describe_objects(names);

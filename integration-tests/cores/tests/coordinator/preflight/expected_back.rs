@@ -155,7 +155,7 @@ fn the_consent_finishes_an_upgrade_and_a_restart() {
 #[test]
 fn a_version_that_drops_an_object_reaches_no_second_host() {
     let mut world = started(new_version_drops_engine, request(CANARY));
-    assert_eq!(world.until_waiting(Code::MemoryLoss).subject, "node2/engine/bars");
+    assert_eq!(world.until_waiting(Code::NotRestored).subject, "node2/engine/bars");
     world.steps(200);
     assert_eq!(world.granted(), [host(2)]);
 }
@@ -223,7 +223,7 @@ fn a_retry_gives_up_the_named_objects_on_that_host_only() {
     report_engine_missing(&mut world, Step::Join);
     assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.until_at_work(3);
-    assert_eq!(world.until_waiting(Code::MemoryLoss).subject, "node3/engine/bars");
+    assert_eq!(world.until_waiting(Code::NotRestored).subject, "node3/engine/bars");
     assert!(world.screen().now.contains("1 object stayed missing"));
 }
 

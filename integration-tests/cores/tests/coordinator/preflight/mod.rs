@@ -1,5 +1,6 @@
 //! Plans, and the checks before a start.
 
+mod agreed_losses;
 pub(crate) mod assess;
 mod cluster_names;
 pub(crate) mod compat;

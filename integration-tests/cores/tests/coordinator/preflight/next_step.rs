@@ -112,7 +112,7 @@ fn no_command_expects_objects_back_on_a_node_that_may_have_no_startup_script() {
 #[test]
 fn the_command_comes_with_the_shared_tables_that_it_may_lose() {
     let preflight = site(with_manual_table).plan(&request(CANARY)).preflight.unwrap();
-    assert!(preflight.start_warning.unwrap().ends_with("«node3/shared_table/manual»"));
+    assert!(preflight.start_warning.unwrap().contains("«node3/shared_table/manual»"));
 }
 
 #[test]

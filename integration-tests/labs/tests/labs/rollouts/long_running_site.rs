@@ -239,8 +239,14 @@ async fn a_version_that_drops_the_subscriptions_halts_after_one_host_and_a_fix_b
         let id = lab
             .start_rollout(BAD, &[&consents[..], &printed_consents(&screen)?, &CANARY].concat())
             .await?;
-        lab.wait_halted(&id, &["GF0411", "10 objects", "Trade9/save9"]).await?;
+        let explains_wait = async || {
+            let screen = lab.cli(&["explain", &id]).await.map(|it| it.out).unwrap_or_default();
+            screen.contains("GF0454") && screen.contains("Trade9/save9")
+        };
+        wait::until_true("the names of the awaited objects", ROLLOUT_LIMIT, explains_wait).await?;
         show(lab, &["rollout", "status"]).await?;
+        lab.wait_halted(&id, &["GF0453", "10 objects", "Trade9/save9"]).await?;
+        ensure!(show(lab, &["rollout", "status"]).await?.contains("It can wait"));
         ensure!(lab.versions().await?.values().filter(|it| *it == BAD).count() == 3);
         ensure!(before.difference(&objects(lab).await?).count() == 10);
 
@@ -274,7 +280,7 @@ async fn a_retry_gives_up_a_table_on_the_last_host_and_what_was_dropped_in_a_pau
         lab.steer("resume", &id).await?;
 
         let table = format!("{last}/shared_table/Trade");
-        lab.wait_halted(&id, &["GF0411", "1 object", &table]).await?;
+        lab.wait_halted(&id, &["GF0453", "1 object", &table]).await?;
         choose(lab, "1", &["1. continue: retry, and give up"]).await?;
         let status = lab.wait_state(&id, RolloutState::Succeeded).await?;
         ensure!(status.hosts.iter().flat_map(|it| &it.missing_objects).eq([&table]));
@@ -300,7 +306,7 @@ async fn no_printed_command_loses_anything_and_a_rollback_names_the_replaced_edi
         printed_command(lab, &["--to", FROM]).await?;
         let screen = preflight().await?;
         let warning = screen.split_once(READY).and_then(|(above, _)| above.rsplit("\n\n").next());
-        ensure!(warning.is_some_and(|it| it.contains("positions") && it.contains("lost")));
+        ensure!(warning.is_some_and(|it| it.contains("positions") && it.contains("loss")));
 
         for (file, content, words) in [
             ("startup.dos", "// Nothing.\n", "no startup script"),

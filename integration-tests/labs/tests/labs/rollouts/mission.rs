@@ -1,6 +1,6 @@
 //! The main job, on the cluster of the vendor's tutorial, while the official client writes.
 
-use std::{path::Path, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context, ensure};
 use grayfin_types::{
@@ -23,6 +23,7 @@ use crate::{
         goals::ensure_healthy,
         repair::{add_package, run},
     },
+    rollouts::long_running_site::paste,
 };
 
 fn options(version: &str) -> Options {
@@ -63,6 +64,19 @@ async fn watch_logins(lab: &Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Gives each data node a startup script, and one a table that is made by hand. Returns its name.
+async fn fill_memory(lab: &Lab) -> anyhow::Result<String> {
+    const SCRIPT: &str = "share table(1..3 as x) as positions";
+    for node in lab.cluster().with_role(Role::DataNode) {
+        let server_dir = lab.paths().server(&lab.host(node.host)?.name, lab.cluster());
+        fs::write(server_dir.join("startup.dos"), SCRIPT)?;
+        lab.ddb(node.alias())?.run(SCRIPT).await?;
+    }
+    let node = lab.alias(2, Role::DataNode)?;
+    lab.ddb(&node)?.run("share table(1..3 as a) as scratch").await?;
+    Ok(format!("{node}/shared_table/scratch"))
+}
+
 /// The logins in clear text with the host agents' account, and the encrypted ones.
 fn count_logins(lab: &Lab) -> anyhow::Result<(u64, u64)> {
     lab.cluster().nodes.iter().try_fold((0, 0), |(clear, encrypted), node| {
@@ -86,9 +100,15 @@ async fn the_tutorials_upgrade_loses_no_row_and_wakes_nobody() {
         ensure!(before.0 > 0, "the lab's own logins in clear text are counted");
 
         lab.wait_ready(TO, &CANARY).await?;
+        let scratch = fill_memory(lab).await?;
         let observer = lab.observer()?;
-        let id = lab.start_rollout(TO, &CANARY).await?;
+        let command = ["grayfin rollout start --to", TO, &CANARY.join(" ")].join(" ");
+        let id = paste(lab, &command, "y\nlose\nonly a scratch table\n").await?;
         lab.ensure_restarts(&lab.wait_succeeded(&id, TO, observer).await?, &[])?;
+        let report = lab.paths().root().join("report.html").display().to_string();
+        run(lab, &["rollout", "report", &id, "--output", &report], 0).await?;
+        ensure!(fs::read_to_string(report)?.contains(&scratch));
+        run(lab, &["rollout", "status", &id], 0).await?;
 
         client.rows(10).await?;
         let rows = client.finish().await?;
