@@ -43,7 +43,8 @@ pub const SCRIPT_WARNINGS: &str = "script-warnings";
 /// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator
 /// vouches for a fact. 9: a rolling restart, or plugin archives. 10: a host is left down, or a
 /// rollback. 11: objects are expected back, or edited files are kept. 12: an isolation.
-pub const VERSION: u8 = 12;
+/// 13: objects say whether they are persisted.
+pub const VERSION: u8 = 13;
 
 /// An entry of the write-ahead ledger. Positions count from 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

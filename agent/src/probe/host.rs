@@ -460,10 +460,8 @@ impl Prober {
         }));
         let inventories =
             self.fan_out(inputs, |prober, (spec, process, log, startup)| async move {
-                let is_recreated = |kind: &str, name: &str| startup.recreates(kind, name);
                 let call = CallOptions::urgent(prober.0.options.probe);
-                let mut state =
-                    memory::list_objects(&prober.0.pool, &spec, &call, &is_recreated).await;
+                let mut state = memory::list_objects(&prober.0.pool, &spec, &call, &startup).await;
                 run_blocking(move || {
                     state.expect_script_jobs(&startup, &process, &log);
                     state

@@ -4,13 +4,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     fs, io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::OnceLock,
 };
 
 use grayfin_proto::wire::documents::{self, FILE_MAX};
 use grayfin_types::{
-    Code, DdbVersion, NodeAlias, host::Problem, host::job_stem, ids::NodeRole, reason::Observed,
+    Code, DdbVersion, NodeAlias,
+    host::{MemoryObject, Problem, job_stem},
+    ids::NodeRole,
+    reason::Observed,
 };
 
 use crate::{
@@ -20,6 +24,7 @@ use crate::{
     probe::{
         environment::{included_scripts, strip_comments},
         node::NodeSettings,
+        subscribe_calls::SubscribeCalls,
     },
 };
 
@@ -159,6 +164,8 @@ fn redact_values(line: &str) -> String {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StartupScripts {
     pub(super) text: String,
+    /// The files of `text`, each with its part of it.
+    pub(super) files: Vec<(PathBuf, Range<usize>)>,
     pub(super) preload: Vec<String>,
     /// Each node's `startup.dos` and `postStart.dos`, with what they include.
     pub(super) node_scripts: BTreeMap<NodeAlias, [String; 2]>,
@@ -166,6 +173,7 @@ pub(crate) struct StartupScripts {
     pub(super) stream_groups: String,
     /// The words of `text`: thousands of names are looked up in megabytes.
     pub(super) words: OnceLock<HashSet<String>>,
+    pub(super) subscribe_calls: OnceLock<SubscribeCalls>,
 }
 
 /// A script's file, and the home directory of the node that runs it.
@@ -283,7 +291,14 @@ impl StartupScripts {
     /// Reads the nodes' startup scripts and the scripts that those include.
     /// Blocks for a few small files.
     pub(crate) fn read(installation: &Installation, nodes: &[NodeSettings]) -> Self {
-        let text = read_with_includes(installation, entry_scripts(installation, nodes));
+        let mut text = String::new();
+        let mut files = Vec::new();
+        for (file, content) in read_each(installation, entry_scripts(installation, nodes)) {
+            let start = text.len();
+            text.extend(content);
+            files.push((file, start..text.len()));
+        }
+
         let mut preload: Vec<String> = Vec::new();
         for node in nodes {
             let modules = node.get("preloadModules").unwrap_or_default();
@@ -299,7 +314,25 @@ impl StartupScripts {
 
         let mut groups = nodes.iter().filter_map(|node| node.get("streamingRaftGroups"));
         let stream_groups = groups.find(|it| !it.is_empty()).unwrap_or_default();
-        Self { text, preload, node_scripts, stream_groups, words: OnceLock::new() }
+        Self { text, files, preload, node_scripts, stream_groups, ..Self::default() }
+    }
+
+    /// The files that name one of these objects. All of them if none does: names may be computed.
+    pub(super) fn files_creating(&self, objects: &[&MemoryObject]) -> Vec<PathBuf> {
+        let names_one = |part: &Range<usize>| {
+            let text = self.text.get(part.clone()).unwrap_or_default().to_owned();
+            let script = Self { text, ..Self::default() };
+            objects.iter().any(|it| script.recreates(it.kind.as_str(), &it.name))
+        };
+        let (naming, others): (Vec<_>, Vec<_>) =
+            self.files.iter().partition(|(_, part)| names_one(part));
+        let files = if naming.is_empty() { others } else { naming };
+        files.into_iter().map(|(file, _)| file.clone()).collect()
+    }
+
+    /// Whether the scripts subscribe to this topic with the offset -2.
+    pub(super) fn resumes(&self, topic: &str) -> bool {
+        self.subscribe_calls.get_or_init(|| SubscribeCalls::parse(&self.text)).resumes(topic)
     }
 
     /// Which of a node's scripts submit a job of this name: 0 is `startup.dos`, 1 `postStart.dos`.

@@ -19,7 +19,7 @@ use grayfin_types::{
 
 use crate::{
     ddb::{
-        CallOptions, Error, RedirectTag, Table, Value, Vector,
+        CallOptions, Error, RedirectTag, Table, Value,
         catalogue::{
             self, FILTER_ENGINE_STAT, FILTER_STREAMING_STAT, Function, GET_LOADED_PLUGINS,
             GET_RECENT_JOBS, GET_REDO_LOG_GC_STAT, GET_SCHEDULED_JOBS, GET_SETTING,
@@ -28,7 +28,11 @@ use crate::{
         pool::{Pool, QueryError},
     },
     host::{logs::scripts::ScriptPeriods, started_ms},
-    probe::{init_script::StartupScripts, node},
+    probe::{
+        engines::{engine_names, engine_states},
+        init_script::StartupScripts,
+        node,
+    },
 };
 
 /// Maximum objects listed per node; a kind that does not fit is reported as a gap.
@@ -99,21 +103,20 @@ const KINDS: [&str; 8] = [
 ];
 
 /// Lists the in-memory objects of one node; of a controller, its batch jobs and shared objects.
-/// `is_recreated` says whether the startup script recreates an object of this kind and name; what
-/// DolphinDB itself persists counts as provided for. A query that fails leaves a gap, and the
-/// others still count.
+/// What DolphinDB itself persists counts as provided for, as does what `startup` names. A query that
+/// fails leaves a gap, and the others still count.
 pub(super) async fn list_objects(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
-    is_recreated: &(dyn Fn(&str, &str) -> bool + Sync),
+    startup: &StartupScripts,
 ) -> InMemoryState {
     let is_controller = spec.role == NodeRole::Controller;
     let mut collector = ObjectCollector {
         pool,
         spec,
         call,
-        is_recreated,
+        startup,
         inventory: MemoryInventory::default(),
         pending_kinds: if is_controller {
             vec!["batch_job", "shared_table", "shared_dict"]
@@ -203,10 +206,12 @@ impl ObjectCollector<'_> {
     /// `objs`. Stream tables are found if either `objs` or `getStreamTables` is readable.
     async fn query_tables(&mut self, shared: Result<&Table, String>) -> Result<(), String> {
         let mut row_counts = shared.as_ref().map(|it| count_rows(it, "rows")).unwrap_or_default();
+        let mut persistence = BTreeMap::new();
         let (streams, persisted) = match self.ask(&GET_STREAM_TABLES, &[Value::int(0)]).await {
             Ok(value) => {
                 let tables = as_table(&GET_STREAM_TABLES, &value)?;
                 row_counts.extend(count_rows(tables, "rowsInMemory"));
+                persistence.extend(flags_by_name(tables, "persisted"));
                 loaded_stream_tables(tables)
             }
             // Fall back to the object's type. No stream table then counts as replicated by a Raft
@@ -237,6 +242,7 @@ impl ObjectCollector<'_> {
         let persisted = BTreeSet::from_iter(persisted);
         let unpersisted_rows = |name: &str| rows(name).filter(|_| !persisted.contains(name));
         self.add_holding("stream_table", streams, unpersisted_rows);
+        self.set_persistence(&ObjectKind::StreamTable, |name| persistence.get(name).copied());
         Ok(())
     }
 
@@ -273,12 +279,15 @@ impl ObjectCollector<'_> {
                 let filter = (&FILTER_STREAMING_STAT, &GET_STREAMING_STAT);
                 let topics =
                     names_without_orca(pool, spec, call, filter, &stat, ungrouped_topics).await?;
-                let resuming = BTreeSet::from_iter(topics_where(&stat, persists_offset));
+                let persisting = BTreeSet::from_iter(topics_where(&stat, persists_offset));
+                let startup = self.startup;
                 let unused = BTreeSet::from_iter(topics_where(&stat, has_had_no_message));
                 self.add_holding("subscription", topics, |topic| {
                     let traffic = Unpersisted::from_traffic(!unused.contains(topic));
-                    (!resuming.contains(topic)).then_some(traffic)
+                    let resumes = persisting.contains(topic) && startup.resumes(topic);
+                    (!resumes).then_some(traffic)
                 });
+                self.set_persistence(&ObjectKind::Subscription, |it| Some(persisting.contains(it)));
                 self.listed_topics = topics_where(&stat, |_, _| true);
             }
             Err(error) if is_publishing_off(pool, spec, call, &error).await => {
@@ -295,7 +304,9 @@ impl ObjectCollector<'_> {
         let engines = engines.map_err(|e| describe_failure(spec, &GET_STREAM_ENGINE_STAT, &e))?;
         let filter = (&FILTER_ENGINE_STAT, &GET_STREAM_ENGINE_STAT);
         let names = names_without_orca(pool, spec, call, filter, &engines, engine_names).await?;
-        self.add("engine", names);
+        let engines = engine_states(&engines);
+        self.add_holding("engine", names, |name| engines.get(name)?.unpersisted);
+        self.set_persistence(&ObjectKind::Engine, |name| Some(engines.get(name)?.has_snapshot));
         Ok(())
     }
 
@@ -352,6 +363,15 @@ fn count_rows(objects: &Table, column: &str) -> BTreeMap<String, u64> {
         Some((name, u64::try_from(objects.column(column)?.integer(row)?).ok()?))
     };
     (0..objects.rows).filter_map(count).collect()
+}
+
+/// The value of each object that has one in the boolean `column`.
+fn flags_by_name(objects: &Table, column: &str) -> BTreeMap<String, bool> {
+    let flag = |row| {
+        let name = objects.column("name")?.text_at(row)?.into_owned();
+        Some((name, objects.column(column)?.boolean(row)?))
+    };
+    (0..objects.rows).filter_map(flag).collect()
 }
 
 fn persists_offset(workers: &Table, row: usize) -> bool {
@@ -468,6 +488,7 @@ fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> (Vec<MemoryObject>, JobTime
             age_ms: jobs.column("ageMs").and_then(|it| u64::try_from(it.integer(row)?).ok()),
             publisher_peers: Vec::new(),
             unpersisted: None,
+            is_persisted: None,
         })
     };
     let is_running =
@@ -602,7 +623,7 @@ struct ObjectCollector<'a> {
     pool: &'a Pool,
     spec: &'a NodeSpec,
     call: &'a CallOptions,
-    is_recreated: &'a (dyn Fn(&str, &str) -> bool + Sync),
+    startup: &'a StartupScripts,
     inventory: MemoryInventory,
     /// The kinds whose queries have not ended.
     pending_kinds: Vec<&'static str>,
@@ -625,9 +646,15 @@ impl ObjectCollector<'_> {
         contents: impl Fn(&str) -> Option<Unpersisted>,
     ) {
         for name in names {
-            let survives_restart = (self.is_recreated)(kind, &name);
+            let survives_restart = self.startup.recreates(kind, &name);
             let unpersisted = contents(&name);
             self.push(kind, name, survives_restart, unpersisted);
+        }
+    }
+
+    fn set_persistence(&mut self, kind: &ObjectKind, is_persisted: impl Fn(&str) -> Option<bool>) {
+        for object in self.inventory.objects.iter_mut().filter(|it| it.kind == *kind) {
+            object.is_persisted = is_persisted(&object.name);
         }
     }
 
@@ -653,6 +680,7 @@ impl ObjectCollector<'_> {
             age_ms: None,
             publisher_peers: Vec::new(),
             unpersisted,
+            is_persisted: None,
         });
     }
 
@@ -720,16 +748,6 @@ fn topics_where(stat: &Value, matches: impl Fn(&Table, usize) -> bool) -> Vec<St
         .flat_map(|topics| topics.split(','))
         .map(|topic| topic.trim().to_owned())
         .filter(|topic| !topic.is_empty())
-        .collect()
-}
-
-/// The names in each table of the dictionary.
-fn engine_names(stat: &Value) -> Vec<String> {
-    let Some(dictionary) = stat.dictionary() else { return Vec::new() };
-    let keys: &Vector = &dictionary.keys;
-    (0..keys.len())
-        .filter_map(|index| dictionary.values.value(index).and_then(Value::table))
-        .flat_map(|engines| names_where(engines, "name", |_| true))
         .collect()
 }
 

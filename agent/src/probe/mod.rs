@@ -16,6 +16,7 @@ mod chunks;
 pub mod cluster;
 mod commands;
 mod edited_files;
+mod engines;
 pub(crate) mod environment;
 mod features;
 mod host;
@@ -36,6 +37,7 @@ mod restarts;
 mod scheduled_jobs;
 mod serving;
 mod software;
+mod subscribe_calls;
 mod workload;
 
 use std::{

@@ -13,6 +13,7 @@ use std::{
 use grayfin_agent_core::guard::{GuardInput, check_safety};
 use grayfin_types::{
     CheckName, Code, DdbVersion, NodeAlias,
+    host::MemoryObject,
     host::PendingSetting,
     host::{MemoryInventory, NodeSpec, Problem, ProcessIdentity, ProcessState},
     ids::NodeRole,
@@ -184,6 +185,11 @@ pub trait NodeControl: Send + Sync + 'static {
     /// Whether a node has a script whose run its log should show.
     fn has_logged_script<'a>(&'a self, _node: &'a NodeAlias) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
+    }
+
+    /// The startup scripts that may create these objects.
+    fn scripts_creating<'a>(&'a self, _objects: &'a [&MemoryObject]) -> Boxed<'a, Vec<PathBuf>> {
+        Box::pin(std::future::ready(Vec::new()))
     }
 
     /// Whether a node has written to its log since it was marked.
@@ -713,6 +719,10 @@ impl NodeControl for ProbedNodes {
 
     fn has_logged_script<'a>(&'a self, node: &'a NodeAlias) -> Boxed<'a, bool> {
         Box::pin(async { self.0.read_startup_scripts().await.has_logged_script(node) })
+    }
+
+    fn scripts_creating<'a>(&'a self, objects: &'a [&MemoryObject]) -> Boxed<'a, Vec<PathBuf>> {
+        Box::pin(async { self.0.read_startup_scripts().await.files_creating(objects) })
     }
 
     fn has_log_grown<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {

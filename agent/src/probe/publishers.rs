@@ -75,6 +75,7 @@ fn subscription_object(
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: Some(Unpersisted::from_traffic(offset != Some(0))),
+        is_persisted: None,
     }
 }
 

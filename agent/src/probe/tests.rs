@@ -112,8 +112,7 @@ impl Cluster {
         let (pool, call) = (self.prober.pool(), CallOptions::urgent(Duration::from_secs(5)));
         pool.credentials().refresh();
         let startup = self.prober.read_startup_scripts().await;
-        let provides = |kind: &str, name: &str| startup.recreates(kind, name);
-        crate::probe::memory::list_objects(pool, &node.spec, &call, &provides).await.inventory
+        crate::probe::memory::list_objects(pool, &node.spec, &call, &startup).await.inventory
     }
 
     /// The same, if nothing of it is unreadable.

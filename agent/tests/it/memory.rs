@@ -27,6 +27,7 @@ fn table(name: &str) -> MemoryObject {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     }
 }
 
@@ -333,4 +334,22 @@ async fn memory_objects_lost_in_an_undone_stop_are_still_expected_back() {
     start_empty(&host).await;
     let error = join(&host).await.unwrap_err();
     assert!(error.code == Code::MemoryLoss && error.message.contains("/manual"), "{error}");
+}
+
+#[tokio::test]
+async fn a_table_that_is_back_without_its_persistence_halts_calmly() {
+    let orders = |is_persisted| MemoryObject {
+        survives_restart: true,
+        is_persisted: Some(is_persisted),
+        ..table("orders")
+    };
+    let host = guarded(&[&[orders(true)]]).await;
+    quiesce(&host).await.unwrap();
+    start_empty(&host).await;
+    host.fake.set(|inner| inner.memory = vec![orders(false)]);
+    let StepError { code, message, .. } = join(&host).await.unwrap_err();
+    assert!(code == Code::NotRestored && message.contains("startup.dos"), "{code} {message}");
+
+    host.fake.set(|inner| inner.memory = vec![orders(true)]);
+    assert!(!join(&host).await.unwrap().contains("orders"));
 }

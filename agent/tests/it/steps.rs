@@ -572,6 +572,7 @@ async fn join_detects_a_wrong_version_a_changed_home_and_a_lost_table() {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     };
     let group = RaftGroup {
         kind: "streaming".into(),

@@ -35,6 +35,7 @@ fn table() -> MemoryObject {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     }
 }
 

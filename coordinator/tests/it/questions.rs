@@ -61,6 +61,7 @@ fn table(node: NodeAlias, name: &str, contents: Unpersisted) -> MemoryObject {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: Some(contents),
+        is_persisted: None,
     }
 }
 

@@ -230,10 +230,13 @@ pub struct MemoryObject {
     /// Set if a restart loses what it holds, whoever creates it again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unpersisted: Option<Unpersisted>,
+    /// Whether a stream table has persistence, a subscription `persistOffset`, or an engine
+    /// `snapshotDir`. `None` for other kinds, and if the node does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_persisted: Option<bool>,
 }
 
-/// What a table or dictionary holds that nothing persists, or a subscription without
-/// `persistOffset`.
+/// What an object holds that no restart keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unpersisted {
@@ -244,6 +247,8 @@ pub enum Unpersisted {
     UnknownRows,
     /// Messages arrive.
     Messages,
+    /// An engine has had rows, or may have: its open windows and running values.
+    EngineState,
 }
 
 impl Unpersisted {
@@ -298,26 +303,49 @@ impl MemoryObject {
         self.unpersisted.is_some_and(|it| it != Unpersisted::Nothing)
     }
 
-    /// The objects of `before` that are not in `now`. A new name stands in for only one old one.
+    /// The objects of `before` that are not in `now`. One that was persisted counts only if it is
+    /// again.
     pub fn missing<'a>(before: impl IntoIterator<Item = &'a Self>, now: &[Self]) -> Vec<&'a Self> {
-        let mut missing = Vec::from_iter(before);
-        let earlier = BTreeSet::from_iter(missing.iter().map(|it| it.key()));
-        let mut present = BTreeSet::from_iter(now.iter().map(Self::key));
-        let mut new_objects = Vec::from_iter(now.iter().filter(|it| !earlier.contains(&it.key())));
-
-        for &object in &missing {
-            if !present.contains(&object.key())
-                && let Some(index) = new_objects.iter().position(|it| object.is_renamed(it))
-            {
-                new_objects.swap_remove(index);
-                present.insert(object.key());
-            }
-        }
-        missing.retain(|object| !present.contains(&object.key()));
-        missing
+        let pairs = Self::pair(before, now).into_iter();
+        let is_missing = |(old, new): &(&Self, Option<&Self>)| {
+            new.is_none_or(|new| old.is_persisted == Some(true) && new.is_persisted == Some(false))
+        };
+        pairs.filter(is_missing).map(|(old, _)| old).collect()
     }
 
-    fn key(&self) -> (&NodeAlias, &ObjectKind, &str) {
+    /// Splits missing objects into those that are absent from `now`, and those that have only lost
+    /// their persistence.
+    pub fn split_missing<'a>(missing: &[&'a Self], now: &[Self]) -> (Vec<&'a Self>, Vec<&'a Self>) {
+        let unpersisted = Vec::from_iter(now.iter().filter(|it| it.is_persisted == Some(false)));
+        let is_present = |old: &Self| {
+            old.is_persisted == Some(true)
+                && unpersisted.iter().any(|new| old.key() == new.key() || old.is_renamed(new))
+        };
+        missing.iter().copied().partition(|it| !is_present(it))
+    }
+
+    /// Each object of `before` with what stands for it `now`. A new name stands in for only one old
+    /// one.
+    fn pair<'a, 'n>(
+        before: impl IntoIterator<Item = &'a Self>,
+        now: &'n [Self],
+    ) -> Vec<(&'a Self, Option<&'n Self>)> {
+        let before = Vec::from_iter(before);
+        let earlier = BTreeSet::from_iter(before.iter().map(|it| it.key()));
+        let mut present = BTreeMap::from_iter(now.iter().map(|it| (it.key(), it)));
+        let mut new_objects = Vec::from_iter(now.iter().filter(|it| !earlier.contains(&it.key())));
+
+        for &object in &before {
+            if !present.contains_key(&object.key())
+                && let Some(index) = new_objects.iter().position(|it| object.is_renamed(it))
+            {
+                present.insert(object.key(), new_objects.swap_remove(index));
+            }
+        }
+        before.iter().map(|&it| (it, present.get(&it.key()).copied())).collect()
+    }
+
+    pub(crate) fn key(&self) -> (&NodeAlias, &ObjectKind, &str) {
         (&self.node, &self.kind, &self.name)
     }
 

@@ -98,6 +98,7 @@ pub fn describe_row_loss(objects: &[&MemoryObject]) -> String {
     let mut counted = Vec::new();
     let mut uncounted = Vec::new();
     let mut subscriptions = Vec::new();
+    let mut engines = Vec::new();
     let mut total_rows = 0_u64;
     for object in objects {
         match object.unpersisted {
@@ -107,6 +108,7 @@ pub fn describe_row_loss(objects: &[&MemoryObject]) -> String {
             }
             Some(Unpersisted::UnknownRows) => uncounted.push(object.loss_name()),
             Some(Unpersisted::Messages) => subscriptions.push(object.loss_name()),
+            Some(Unpersisted::EngineState) => engines.push(object.loss_name()),
             Some(Unpersisted::Nothing) | None => {}
         }
     }
@@ -132,8 +134,12 @@ pub fn describe_row_loss(objects: &[&MemoryObject]) -> String {
         let count = pluralize(subscriptions.len(), "subscription");
         let names = describe_objects(subscriptions);
         sentences.push(format!(
-            "{count} with no `persistOffset` to be seen will skip messages: {names}"
+            "{count} without both `persistOffset` and the offset -2 will skip messages: {names}"
         ));
+    }
+    if !engines.is_empty() {
+        let names = describe_objects(engines);
+        sentences.push(format!("engines without a snapshot will lose their open windows: {names}"));
     }
     sentences.join("; ")
 }

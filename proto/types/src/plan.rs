@@ -514,14 +514,16 @@ impl Plan {
         self.accepted_losses.iter().any(|it| it == SHORT_JOBS)
     }
 
-    /// The code for objects that are missing after a start. An operator's word that they would come
-    /// back is no evidence against the version; a startup script that names one of them is.
-    pub fn code_for_missing(&self, missing: &[&MemoryObject]) -> Code {
+    /// The code for objects that are missing from a host's list `now`, after a start. An operator's
+    /// word that they would come back is no evidence against the version, nor is a persistence that
+    /// somebody may have turned on by hand. A startup script that names an absent one is.
+    pub fn code_for_missing(&self, missing: &[&MemoryObject], now: &[MemoryObject]) -> Code {
+        let (absent, _) = MemoryObject::split_missing(missing, now);
         let rests_on_word = |object: &&MemoryObject| {
             self.expected_back.as_ref().is_some_and(|it| it.covers(object))
                 || self.expected_jobs.contains(&object.loss_name())
         };
-        if missing.iter().all(rests_on_word) { Code::NotRestored } else { Code::MemoryLoss }
+        if absent.iter().all(rests_on_word) { Code::NotRestored } else { Code::MemoryLoss }
     }
 
     /// Every value of `--accept-loss`.

@@ -163,8 +163,7 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
         [(own.spec.clone(), crate::process::identify(std::process::id()).unwrap().unwrap())];
     let look = async |full| {
         let call = CallOptions::urgent(Duration::from_secs(5));
-        let held =
-            crate::probe::memory::list_objects(prober.pool(), &own.spec, &call, &|_, _| false);
+        let held = crate::probe::memory::list_objects(prober.pool(), &own.spec, &call, &startup);
         let held = vec![held.await];
         let found =
             complete(prober.merge_subscriptions(&topology, held, &running, &startup, full).await)?;
@@ -186,6 +185,7 @@ async fn what_nothing_persists_is_counted() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     empty(node);
+    write_startup_script(&cluster, "subscribeTable(, `t, `resumes, -2)");
     let shared = Value::table([
         ("name", texts(&["orders", "prices", "kept", "ticks"])),
         ("form", texts(&["TABLE", "DICTIONARY", "TABLE", "TABLE"])),
@@ -240,4 +240,82 @@ async fn a_controller_lists_its_batch_jobs_and_tables_unless_it_sends_the_caller
         .set_behaviour("getRecentJobs", FakeBehaviour::Error("<NotLeader>db2:8990:ctl2".into()));
     let inventory = cluster.inventory(controller).await;
     assert_eq!((inventory.gaps.len(), inventory.unchecked_controllers.len()), (0, 1));
+}
+
+fn write_startup_script(cluster: &Cluster, script: &str) {
+    fs::write(cluster.dir.path().join("server/startup.dos"), script).unwrap();
+}
+
+fn subscriptions(persists_offset: bool) -> Value {
+    let workers = Value::table([
+        ("topic", texts(&["a:1:n/trades/save"])),
+        ("processedMsgCount", Vector::integers(Type::Long, [Some(5)])),
+        ("failedMsgCount", Vector::integers(Type::Long, [Some(0)])),
+        ("persistOffset", Vector::bools([persists_offset])),
+    ]);
+    Value::dictionary([("subWorkers", workers.unwrap())])
+}
+
+/// Rows of `getStreamEngineStat`: name, `numRows`, `snapshotDir`.
+fn engines(rows: &[(&str, i64, &str)]) -> Value {
+    Value::table([
+        ("name", Vector::strings(rows.iter().map(|row| row.0))),
+        ("numRows", Vector::integers(Type::Long, rows.iter().map(|row| Some(row.1)))),
+        ("snapshotDir", Vector::strings(rows.iter().map(|row| row.2))),
+    ])
+    .unwrap()
+}
+
+#[tokio::test]
+async fn what_was_persisted_is_back_only_if_it_is_persisted_again() {
+    let cluster = Cluster::start(PASSWORD).await;
+    let node = &cluster.data[0];
+    empty(node);
+    let list = async |is_persisted| {
+        node.set_reply("getStreamTables", streams(&[("orders", is_persisted, true)]));
+        node.set_reply("getStreamingStat", subscriptions(is_persisted));
+        let bars = engines(&[("bars", 0, if is_persisted { "/snapshots" } else { "" })]);
+        node.set_reply("getStreamEngineStat", Value::dictionary([("TimeSeriesEngine", bars)]));
+        cluster.held(node).await.unwrap()
+    };
+    let (persisted, unpersisted) = (list(true).await, list(false).await);
+    assert_eq!(MemoryObject::missing(&persisted, &unpersisted).len(), 3);
+    assert_eq!(MemoryObject::missing(&persisted, &persisted).len(), 0);
+    assert_eq!(MemoryObject::missing(&unpersisted, &persisted).len(), 0);
+}
+
+#[tokio::test]
+async fn a_stored_offset_saves_no_message_unless_a_script_resumes_there() {
+    let cluster = Cluster::start(PASSWORD).await;
+    let node = &cluster.data[0];
+    empty(node);
+    node.set_reply("getStreamingStat", subscriptions(true));
+    for (offset, skips_messages) in [("", true), ("offset=-1,", true), ("offset=-2,", false)] {
+        let script = format!("subscribeTable(, `trades, `save, {offset} persistOffset=true)");
+        write_startup_script(&cluster, &script);
+        let objects = cluster.held(node).await.unwrap();
+        assert_eq!(objects[0].has_unpersisted_rows(), skips_messages, "{script}");
+    }
+}
+
+#[tokio::test]
+async fn an_engine_without_a_snapshot_loses_its_state_unless_it_only_passes_rows_on() {
+    let cluster = Cluster::start(PASSWORD).await;
+    let node = &cluster.data[0];
+    empty(node);
+    let only_name = |name| Value::table([("name", texts(&[name]))]).unwrap();
+    let stat = Value::dictionary([
+        ("TimeSeriesEngine", engines(&[("bars", 7, ""), ("idle", 0, ""), ("saved", 7, "/snap")])),
+        ("AsofJoinEngine", only_name("join")),
+        ("StreamFilter", only_name("filter")),
+        ("StreamDispatchEngine", only_name("dispatch")),
+    ]);
+    node.set_reply("getStreamEngineStat", stat);
+
+    let objects = cluster.held(node).await.unwrap();
+    let names = |matches: fn(&&MemoryObject) -> bool| {
+        Vec::from_iter(objects.iter().filter(matches).map(|it| it.name.as_str()))
+    };
+    assert_eq!(names(|it| it.unpersisted.is_some()), ["bars", "idle", "join"]);
+    assert_eq!(names(|it| it.has_unpersisted_rows()), ["bars", "join"]);
 }

@@ -7,7 +7,7 @@ use grayfin_types::{
     host::{MemoryInventory, MemoryObject},
     memory::describe_objects,
     rule::check_rule,
-    text::pluralize,
+    text::{join_names, pluralize},
 };
 
 use super::STARTUP_SCRIPT_WAIT;
@@ -51,7 +51,11 @@ pub(super) async fn ensure_nothing_lost(
     let Some(inventory) = inventory else { return Ok(String::new()) };
     let lost = unaccepted_losses(&expected, &inventory, &ctx.plan().accepted_losses);
     if !lost.is_empty() && !is_memory_overridden(ctx) {
-        ensure_given_up(ctx, &lost, script_runs)?;
+        let names = Vec::from_iter(lost.iter().map(|it| it.loss_name()));
+        if !is_given_up(ctx, &names)? {
+            ctx.append_journal(&REPORTED_LOST, &names)?;
+            return Err(loss_error(host, ctx, &lost, &inventory, script_runs).await);
+        }
     }
 
     record_missing(ctx, &expected, Some(&inventory))?;
@@ -118,36 +122,57 @@ fn report_awaited(ctx: &Context, awaited: &[&MemoryObject]) {
     ctx.report_problem(StepError::new(Code::AwaitingObjects, message));
 }
 
-/// Fails with what is lost, unless all of it was reported before and an operator retries.
-fn ensure_given_up(
-    ctx: &Context,
-    objects: &[&MemoryObject],
-    script_runs: bool,
-) -> Result<(), StepError> {
-    let lost = Vec::from_iter(objects.iter().map(|it| it.loss_name()));
+/// Whether all of it was reported before, and an operator retries.
+fn is_given_up(ctx: &Context, lost: &[String]) -> Result<bool, StepError> {
     let is_listed = |key: &Key<Vec<String>>| -> Result<bool, StepError> {
         let names =
             BTreeSet::from_iter(ctx.read_journal(ctx.step(), key)?.pop().unwrap_or_default());
         Ok(lost.iter().all(|name| names.contains(name)))
     };
     if is_listed(&GIVEN_UP)? {
-        return Ok(());
+        return Ok(true);
     }
-    if ctx.is_ordered() && is_listed(&REPORTED_LOST)? {
-        return ctx.append_journal(&GIVEN_UP, &lost);
+    let is_retry = ctx.is_ordered() && is_listed(&REPORTED_LOST)?;
+    if is_retry {
+        ctx.append_journal(&GIVEN_UP, &lost.to_vec())?;
     }
-    ctx.append_journal(&REPORTED_LOST, &lost)?;
+    Ok(is_retry)
+}
+
+async fn loss_error(
+    host: &HostSteps,
+    ctx: &Context,
+    lost: &[&MemoryObject],
+    inventory: &MemoryInventory,
+    script_runs: bool,
+) -> StepError {
+    let (absent, unpersisted) = MemoryObject::split_missing(lost, &inventory.objects);
+    let mut sentences = Vec::new();
+    if !absent.is_empty() {
+        let count = pluralize(absent.len(), "object");
+        let names = describe_objects(absent.iter().map(|it| it.loss_name()));
+        sentences.push(format!("{count} did not come back after the restart: {names}"));
+    }
+    if !unpersisted.is_empty() {
+        let count = pluralize(unpersisted.len(), "object");
+        let names = describe_objects(unpersisted.iter().map(|it| it.loss_name()));
+        let scripts = host.nodes(ctx).scripts_creating(&unpersisted).await;
+        let scripts = join_names(scripts.iter().map(|it| it.display()));
+        let scripts = if scripts.is_empty() { "startup.dos" } else { &scripts };
+        sentences.push(format!("{count} came back without persistence: {names}"));
+        sentences.push(format!("Let `{scripts}` persist them, also on the other hosts"));
+    }
 
     let remedy = if script_runs {
         "A startup script still runs: wait for its end, then retry. What is still missing then is \
          given up"
+    } else if absent.is_empty() {
+        "Persist them again, then retry. A retry accepts them as they are, on this host only"
     } else {
         "Create them again, then retry. A retry gives up what is still missing, on this host only"
     };
-    let count = pluralize(lost.len(), "object");
-    let names = describe_objects(lost);
-    let message = format!("{count} did not come back after the restart: {names}. {remedy}");
-    Err(StepError::new(ctx.plan().code_for_missing(objects), message))
+    sentences.push(remedy.to_owned());
+    StepError::new(ctx.plan().code_for_missing(lost, &inventory.objects), sentences.join(". "))
 }
 
 /// Whether a startup script still runs. Some take half an hour, and until they finish a node has no
@@ -194,6 +219,7 @@ mod tests {
             age_ms: None,
             publisher_peers: Vec::new(),
             unpersisted: None,
+            is_persisted: None,
         };
         let before = [object("a"), object("b"), object("c")];
         let accepted = ["node43/stream_table/b".to_owned()];
@@ -217,6 +243,7 @@ mod tests {
             age_ms: None,
             publisher_peers: Vec::new(),
             unpersisted: None,
+            is_persisted: None,
         };
         let before = [
             subscription("10.0.0.1:8902:node43/trades/agg"),

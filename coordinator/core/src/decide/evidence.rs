@@ -87,8 +87,10 @@ impl RolloutDecider<'_> {
         };
 
         let mut losses = rollout.pending_losses.clone();
+        let missing = evidence::memory::missing_objects(&input, facts);
+        let missing = Vec::from_iter(missing.into_iter().map(MemoryObject::loss_name));
         for name in facts.known_memory().iter().map(MemoryObject::loss_name) {
-            if losses.get(&name) == Some(&LossKind::Gone) {
+            if losses.get(&name) == Some(&LossKind::Gone) && !missing.contains(&name) {
                 losses.remove(&name);
             }
         }

@@ -138,7 +138,9 @@ fn merge_missing_objects(input: &GateInput<'_>, causes: &mut Vec<Reason>) {
     let Some(position) = causes.iter().position(lacks_objects) else { return };
     let Some(facts) = input.host().and_then(|host| input.host_facts(host).ok()) else { return };
     let missing = missing_objects(input, facts);
-    if missing.is_empty() {
+    // The reasons for a lost persistence say what to mend, and a list of names would not.
+    let (_, unpersisted) = MemoryObject::split_missing(&missing, facts.known_memory());
+    if missing.len() == unpersisted.len() {
         return;
     }
 

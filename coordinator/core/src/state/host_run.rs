@@ -350,6 +350,11 @@ impl HostRun {
             }
             SequenceState::Refused { .. } | SequenceState::Undone { .. } => {
                 self.phase = HostPhase::Failed;
+                // `quiesce` may have stopped nodes without finishing. What a later one finds absent
+                // may have been lost then.
+                if self.disturbed {
+                    self.gone_before_stop.get_or_insert_default();
+                }
                 let requeue =
                     std::mem::take(&mut self.retry_when_up).then_some(PendingHostAction::Again);
                 return self.close_as.take().map(PendingHostAction::Close).or(requeue);

@@ -205,6 +205,7 @@ fn a_plan_always_shows_overrides_and_accepted_losses() {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     });
     let text = plan::draw_plan(&answer(sample), false, 80).render(false);
     assert_screen("plans-accepted_risks", &text);

@@ -239,6 +239,7 @@ fn memory_objects(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     };
     let unpersisted = cluster.hosts[host].rows_since_ms.map(|_| Unpersisted::Rows(1));
     let quotes = MemoryObject { unpersisted, ..object("quotes", true) };

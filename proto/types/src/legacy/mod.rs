@@ -3,8 +3,9 @@
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
-    CheckName,
+    CheckName, ObjectKind,
     events::HostSkip,
+    host::MemoryObject,
     plan::{Plan, Policy, RecoveryPolicy, RequestedOptions, UpgradeMode},
     proofs::{Evidence, EvidenceKind},
     reason::{CheckReport, Observed},
@@ -149,4 +150,17 @@ fn says_skipped(report: &CheckReport) -> bool {
     note.starts_with("not judged")
         || (begins_with_nodes && note.contains("not judged"))
         || (report.gate == CheckName::SiteCheck && note.starts_with("not tried"))
+}
+
+impl Plan {
+    /// Whether this plan is from a release that asked no consent for the object: an engine, or a
+    /// subscription with `persistOffset`. Its rollout finishes as it was agreed. Today's plans say
+    /// of both whether they are persisted.
+    ///
+    /// Needed up to format 19.
+    pub fn predates_consent_for(&self, object: &MemoryObject) -> bool {
+        let mut listed = self.hosts.iter().flat_map(|host| &host.memory);
+        (object.kind == ObjectKind::Engine || object.is_persisted == Some(true))
+            && listed.any(|it| it.is_persisted.is_none() && it.key() == object.key())
+    }
 }

@@ -103,6 +103,7 @@ fn ensure_row_loss_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(
     let consent = plan.accepted_row_loss.as_ref();
     let mut at_risk = Vec::from_iter(objects.iter().filter(|it| it.has_unpersisted_rows()));
     at_risk.retain(|it| !is_row_loss_accepted(it, consent, &plan.accepted_losses));
+    at_risk.retain(|it| !plan.predates_consent_for(it));
     if at_risk.is_empty() {
         return Ok(());
     }

@@ -63,8 +63,16 @@ fn judge_missing(
     } else {
         "create it by hand; the node's log has the errors of startup.dos".to_owned()
     };
-    let evidence = "it was there before the restart, and is missing now";
-    let why = Reason::new(code, object.loss_name(), evidence, remedy);
+    let listed = input.host_facts(host).map(HostFacts::known_memory).unwrap_or_default();
+    let (absent, _) = MemoryObject::split_missing(&[object], listed);
+    let why = if absent.is_empty() {
+        let evidence = "it was persisted before the restart, and is not now";
+        let remedy = "persist it again, and let the node's startup.dos do so too";
+        Reason::new(code, object.loss_name(), evidence, remedy)
+    } else {
+        let evidence = "it was there before the restart, and is missing now";
+        Reason::new(code, object.loss_name(), evidence, remedy)
+    };
 
     let soak = input.rollout.and_then(|rollout| input.view.soaks.get(&rollout.id));
     if soak.is_none_or(|it| input.now_ms.saturating_sub(it.began_ms) < GRACE_MS) {
@@ -132,7 +140,9 @@ pub(crate) fn missing_code(
     let owed_calmly = record.filter(|it| !it.codes.contains(&Code::MemoryLoss));
     let mut missing = missing.to_vec();
     missing.retain(|object| owed_calmly.is_none_or(|it| !it.memory.contains(object)));
-    input.rollout.map_or(Code::MemoryLoss, |it| it.plan.code_for_missing(&missing))
+    input
+        .rollout
+        .map_or(Code::MemoryLoss, |it| it.plan.code_for_missing(&missing, facts.known_memory()))
 }
 
 /// What a failed host had. No later plan lists what it has lost.

@@ -54,7 +54,10 @@ pub(crate) fn consent<'a>(input: &GateInput<'a>) -> Option<Cow<'a, ObjectList>> 
 /// The objects on the hosts to be stopped that nothing persists, and that no consent covers.
 fn unaccepted<'a>(input: &GateInput<'a>) -> Vec<&'a MemoryObject> {
     let consent = consent(input);
-    let is_accepted = |it| is_row_loss_accepted(it, consent.as_deref(), input.accepted_losses);
+    let is_accepted = |object| {
+        is_row_loss_accepted(object, consent.as_deref(), input.accepted_losses)
+            || input.rollout.is_some_and(|it| it.plan.predates_consent_for(object))
+    };
     objects(input).filter(|it| it.unpersisted.is_some() && !is_accepted(it)).collect()
 }
 
@@ -77,7 +80,8 @@ pub(super) fn refusal(input: &GateInput<'_>) -> Option<Reason> {
     };
     let remedy = format!(
         "persist them: a stream table with `enableTableShareAndPersistence`, a subscription with \
-         `persistOffset=true`. To accept the loss: {accept}"
+         `persistOffset=true` and `offset=-2` in the startup script, an engine with \
+         `snapshotDir`. To accept the loss: {accept}"
     );
     Some(Reason::new(Code::RowsInMemory, loss, describe_row_loss(&at_risk), remedy))
 }

@@ -73,6 +73,7 @@ pub(super) fn subscribe_to(facts: &mut HostFacts, publisher: &str, flow: Flow) {
         age_ms: None,
         publisher_peers: publisher_peers(&topic, "2:node1:node3"),
         unpersisted: None,
+        is_persisted: None,
     });
     facts.workload.subscriptions.push(SubscriptionStatus {
         node: node.clone(),

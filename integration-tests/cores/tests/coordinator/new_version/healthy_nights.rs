@@ -85,6 +85,7 @@ fn a_table_that_an_analyst_shares_holds_its_host_back_and_is_not_urgent() {
                 age_ms: None,
                 publisher_peers: Vec::new(),
                 unpersisted: None,
+                is_persisted: None,
             });
         }
     };

@@ -174,6 +174,7 @@ fn a_vouch_for_memory_covers_only_what_was_unreadable() {
             age_ms: None,
             publisher_peers: Vec::new(),
             unpersisted: None,
+            is_persisted: None,
         }
     };
     let plan = &mut world.state.rollouts.get_mut(&world.id).unwrap().plan;

@@ -47,6 +47,7 @@ pub(crate) fn add_object<'a>(
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     });
     memory.last_mut()
 }
@@ -502,4 +503,23 @@ fn a_skipped_stop_command_and_an_overfull_node_refuse_an_upgrade_and_no_repair()
     (world.model.target, world.tamper) = (FIX, add_problems);
     let repair = PlanRequest { target: FIX.to_owned(), repair: vec![host(2)], ..request(CANARY) };
     assert!(world.start_next(&repair).ready);
+}
+
+#[test]
+fn the_automatic_retry_excuses_no_object_that_its_undo_has_lost() {
+    let mut world = started(with_feed, request(CANARY));
+    world.until("the first stop", |it| it.model.of_host(&host(2)).any(|node| !node.up));
+    // Under a unit, `quiesce` asks for a second permit.
+    world.agents.get_mut(&host(2)).unwrap().fault =
+        Some(Fault::UndoFor(Step::Quiesce, Code::NoPermit));
+    world.until("the retry", |it| it.granted().len() == 2);
+
+    world.tamper = db2_lacks_engine;
+    report_engine_missing(&mut world, Step::Quiesce);
+    report_engine_missing(&mut world, Step::Join);
+    world.until("a verdict", |it| {
+        let waits = &it.state.rollouts[&it.id].waiting;
+        waits.iter().any(|why| why.subject == "node2/engine/bars") || it.granted().len() > 2
+    });
+    assert_eq!(world.granted(), [2, 2].map(host));
 }

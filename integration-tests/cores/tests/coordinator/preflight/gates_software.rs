@@ -27,6 +27,7 @@ fn memory_loss_is_accepted_by_name_only() {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     };
     bench.host(2).memory = Observed::Known(vec![table.clone()]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/stream_table/ticks");
@@ -54,6 +55,7 @@ fn a_batch_job_is_named_with_its_user_and_is_to_be_waited_for() {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     };
     bench.host(2).memory = Observed::Known(vec![job]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/batch_job/import");
@@ -182,6 +184,7 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
             age_ms: None,
             publisher_peers: Vec::new(),
             unpersisted: None,
+            is_persisted: None,
         };
         host.memory = Observed::Known(vec![loaded]);
         bench.ask(Gate::Plugins).is_pass()

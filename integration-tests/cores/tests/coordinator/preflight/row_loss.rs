@@ -63,6 +63,7 @@ fn rows_refuse_the_start_although_a_script_creates_their_table() {
     assert!(why.evidence.starts_with("1500 rows in 3 objects"), "{why:?}");
     assert!(why.evidence.contains("lost unless your scripts save or reload them"), "{why:?}");
     assert!(why.remedy.starts_with("persist them"), "{why:?}");
+    assert!(why.remedy.contains("`persistOffset=true` and `offset=-2`"), "{why:?}");
 
     let wrong_digest = request(CANARY).with_row_loss("rows/0badcafe".to_owned());
     assert_eq!(only_refusal(&world, &wrong_digest).code, Code::RowsInMemory);
@@ -205,6 +206,7 @@ fn the_consent_follows_a_subscription_to_the_next_leader_of_its_publishers_group
             age_ms: None,
             publisher_peers: vec![peer.to_owned()],
             unpersisted: Some(Unpersisted::Messages),
+            is_persisted: None,
         })
     };
     assert!(covers("db3:8848:node3/trades/save", "node2"));
@@ -212,4 +214,76 @@ fn the_consent_follows_a_subscription_to_the_next_leader_of_its_publishers_group
         !covers("db3:8848:node3/trades/save", "node4")
             && !covers("db3:8848:node3/quotes/save", "node2")
     );
+}
+
+/// As a host agent of 0.6.0 reports them.
+fn with_streams_unasked(facts: &mut HostFacts) {
+    for (kind, name) in [("engine", "bars"), ("subscription", "db1:1:node1/t/a")] {
+        expected_back::add_object(facts, kind, name).unwrap().survives_restart = true;
+    }
+}
+
+/// The same site today: the engine has no snapshot, and the subscription lacks the offset -2.
+fn with_streams(facts: &mut HostFacts) {
+    for (kind, name, contents) in [
+        ("engine", "bars", Unpersisted::EngineState),
+        ("subscription", "db1:1:node1/t/a", Unpersisted::Messages),
+    ] {
+        let object = expected_back::add_object(facts, kind, name).unwrap();
+        object.survives_restart = true;
+        object.unpersisted = Some(contents);
+        object.is_persisted = Some(kind == "subscription");
+    }
+}
+
+#[test]
+fn an_engine_without_a_snapshot_needs_the_consent() {
+    let mut world = site(with_streams);
+    let why = only_refusal(&world, &request(CANARY));
+    assert!(why.evidence.contains("open windows") && why.evidence.contains("skip messages"));
+    assert!(world.start(&with_consent(&world)).ready);
+    world.finish(RolloutState::Succeeded);
+    assert_eq!(world.status().caveats.accepted_row_losses.len(), 6);
+}
+
+#[test]
+fn a_rollout_that_was_planned_before_engines_needed_a_consent_finishes_and_can_be_repaired() {
+    for fails in [false, true] {
+        let mut world = site(with_streams_unasked);
+        assert!(world.start(&request(CANARY)).ready);
+        world.tamper = with_streams;
+        if !fails {
+            world.finish(RolloutState::Succeeded);
+            continue;
+        }
+
+        fail_join(&mut world, 2, Code::JoinFailed);
+        world.agents.get_mut(&host(2)).unwrap().fault = None;
+        let fix = ways(&world).way(WayKind::Fix).unwrap().clone();
+        assert!(fix.risks.iter().any(|it| it.text.contains("bars")), "{fix:?}");
+        for command in &fix.commands {
+            assert_eq!(type_command(&mut world, command, FIX), [], "{command}");
+            if !command.contains("package add") {
+                world.until("its end", |it| it.rollout_state().is_some_and(RolloutState::is_final));
+            }
+        }
+        assert!(world.state.failed_host(&cluster(), &host(2)).is_none());
+    }
+}
+
+#[test]
+fn a_table_that_is_back_without_its_persistence_stops_after_one_host_and_blames_no_version() {
+    let mut world = site(|facts| {
+        let is_old = !facts.running_versions().contains(&version(NEW));
+        let table = expected_back::add_object(facts, "stream_table", "orders").unwrap();
+        (table.survives_restart, table.is_persisted) = (true, Some(is_old));
+    });
+    world.policy.recover_timeout_ms = 60_000;
+    assert!(world.start(&request(CANARY)).ready);
+    let why = world.until_halted();
+    assert!(why.code == Code::NotRestored && why.evidence.contains("was persisted"), "{why:?}");
+    world.steps(30);
+    assert_eq!((world.granted(), world.impact().urgent), (vec![host(2)], false));
+    world.abort();
+    assert!(world.state.failed_version(&cluster(), &version(NEW)).is_none());
 }

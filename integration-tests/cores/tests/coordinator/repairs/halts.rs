@@ -170,6 +170,7 @@ fn with_table(facts: &mut HostFacts) {
         age_ms: None,
         publisher_peers: Vec::new(),
         unpersisted: None,
+        is_persisted: None,
     }]);
 }
 

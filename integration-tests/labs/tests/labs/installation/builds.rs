@@ -50,9 +50,9 @@ const DOWN_AT: &str = "act.execute.upgrade.before";
 /// They write more than the 512 KiB after which a ledger is compacted.
 const TURNS_TO_COMPACT: usize = 100;
 
-/// The way of `rollout repair` that came with this build's ledger format. No program prints its format.
-const LEDGER_FORMAT_OPTION: &str = "isolate";
-const _: () = assert!(LEDGER_FORMAT == 12, "name the option that came with the new ledger format");
+/// The error code that came with this build's ledger format. No program prints its format.
+const LEDGER_FORMAT_CODE: Code = Code::NotRestored;
+const _: () = assert!(LEDGER_FORMAT == 13, "name the code that came with the new ledger format");
 
 const AGENTS: [Target; 3] = [Target::Agent(1), Target::Agent(2), Target::Agent(3)];
 const COORDINATOR: Target = Target::Coordinator(1);
@@ -426,7 +426,7 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
         let ledger = Ledger::open(&lab.paths().agent(host).join("state"), &host.parse()?)?;
         (0..TURNS_TO_COMPACT).try_for_each(|_| take_turn(&ledger, &plan))?;
         drop(ledger);
-        let is_same_format = has_option(older, "repair", LEDGER_FORMAT_OPTION).await?;
+        let is_same_format = knows_code(older, LEDGER_FORMAT_CODE).await?;
         let is_refused = older_refuses(lab, &agent, older).await?;
         ensure!(is_refused != is_same_format, "it refuses a compacted ledger: {is_refused}");
         Ok(())
@@ -454,10 +454,9 @@ async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
     .await;
 }
 
-async fn has_option(build: &Path, subcommand: &str, option: &str) -> anyhow::Result<bool> {
+async fn knows_code(build: &Path, code: Code) -> anyhow::Result<bool> {
     let mut command = tokio::process::Command::new(build.join("grayfin"));
-    let output = command.args(["rollout", subcommand, "--help"]).output().await?;
-    Ok(String::from_utf8(output.stdout)?.contains(option))
+    Ok(command.args(["help", code.as_str()]).output().await?.status.success())
 }
 
 #[tokio::test(flavor = "multi_thread")]

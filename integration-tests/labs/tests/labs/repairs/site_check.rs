@@ -11,6 +11,7 @@ use lab_harness::{Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
 
+use crate::rollouts::mission::{count_logins, watch_logins};
 use crate::{clients::official_client::python, repairs::goals::choose};
 
 const FUNCTION: &str = "getNodeAlias";
@@ -32,7 +33,8 @@ async fn a_query_that_fails_in_the_new_version_halts_after_one_host() {
     suite::in_lab(&Options { version: FROM.to_owned(), ..Options::default() }, async |lab| {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/checks/query.py");
         let login = lab.paths().root().join("check.login");
-        fs::write(&login, "admin:123456\n")?;
+        fs::write(&login, "grayfin:Hunter2xy\n")?;
+        watch_logins(lab).await?;
         let [python, script, login] = [&python, &script, &login].map(|it| it.display().to_string());
         // It fails if the function returns no text.
         let query = format!("split({FUNCTION}(), ',')");
@@ -58,6 +60,7 @@ async fn a_query_that_fails_in_the_new_version_halts_after_one_host() {
         lab.wait_succeeded(&id, TO, observer).await?;
         let events = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
         ensure!(events.contains("«the query works through 3 new and 0 old nodes»"), "{events}");
+        ensure!(count_logins(lab)?.0 == 0, "a password was sent in clear text");
         Ok(())
     })
     .await;

@@ -164,3 +164,42 @@ async fn a_truncated_log_does_not_end_the_wait_for_a_script() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn what_only_looks_persisted_needs_a_consent_or_halts_after_one_host() {
+    const TABLE: &str = "streamTable(1:0, `time`price, [TIMESTAMP, DOUBLE])";
+    const ENGINE: &str = r#"createTimeSeriesEngine(name="bars", snapshotDir="/snapshots")"#;
+    let options = lab_harness::Options {
+        cluster_cfg: vec!["persistenceDir=streams".to_owned()],
+        ..options()
+    };
+    suite::in_lab(&options, async |lab| {
+        let hosts = lab.host_order().await?;
+        let persisted = format!(r#"enableTableShareAndPersistence({TABLE}, "orders")"#);
+        for host in &hosts {
+            write_script(lab, *host, &format!("share({TABLE}, \"orders\")\n{ENGINE}"))?;
+            let node = lab.ddb(&lab.alias(*host, Role::DataNode)?)?;
+            node.run(&format!("{persisted}\n{ENGINE}")).await?;
+        }
+        let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
+        lab.wait_halted(&id, &["GF0453", "without persistence", "orders", "/startup.dos"]).await?;
+        ensure!(run(lab, &["rollout", "status"], 0).await?.contains("It can wait"));
+        run(lab, &["explain", "--lang", "zh"], 0).await?;
+
+        let mended = format!("{persisted}\n{ENGINE}");
+        hosts.iter().try_for_each(|host| write_script(lab, *host, &mended))?;
+        let first = lab.ddb(&lab.alias(hosts[0], Role::DataNode)?)?;
+        first.run(&format!("undef(\"orders\", SHARED)\n{persisted}")).await?;
+        repair(lab, "retry", 0).await?;
+        ensure!(
+            lab.rollout_status(&id).await?.hosts.iter().all(|it| it.missing_objects.is_empty())
+        );
+
+        first.run(r#"createTimeSeriesEngine(name="ticks")"#).await?;
+        let screen = run(lab, &["preflight", "--restart"], 1).await?;
+        ensure!(screen.contains("open windows"), "{screen}");
+        ensure_healthy(lab, TO).await
+    })
+    .await;
+}

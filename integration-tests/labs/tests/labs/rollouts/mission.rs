@@ -44,7 +44,7 @@ async fn start_writing<'lab>(lab: &'lab Lab, python: &Path) -> anyhow::Result<Cl
 }
 
 /// Gives the host agents an account that no other client has, and has every node log its logins.
-async fn watch_logins(lab: &Lab) -> anyhow::Result<()> {
+pub(crate) async fn watch_logins(lab: &Lab) -> anyhow::Result<()> {
     let create = "createUser(`grayfin, \"Hunter2xy\", , true)";
     lab.ddb(lab.leader(lab.cluster()).await?.alias())?.run(create).await?;
     for node in &lab.cluster().nodes {
@@ -78,7 +78,7 @@ async fn fill_memory(lab: &Lab) -> anyhow::Result<String> {
 }
 
 /// The logins in clear text with the host agents' account, and the encrypted ones.
-fn count_logins(lab: &Lab) -> anyhow::Result<(u64, u64)> {
+pub(crate) fn count_logins(lab: &Lab) -> anyhow::Result<(u64, u64)> {
     lab.cluster().nodes.iter().try_fold((0, 0), |(clear, encrypted), node| {
         let calls = CallCounts::read(&lab.faults(node.alias())?)?;
         Ok((

@@ -87,7 +87,7 @@ pub(crate) struct Memory {
     /// The owner of each shared dictionary.
     dictionaries: Mutex<BTreeMap<String, String>>,
     /// The type of each stream engine.
-    engines: Mutex<BTreeMap<String, &'static str>>,
+    engines: Mutex<BTreeMap<String, super::engines::Engine>>,
     group_logs: Mutex<Logs>,
     /// Whoever writes into a Raft group that this node leads.
     pub(super) group_turn: tokio::sync::Mutex<()>,
@@ -159,7 +159,7 @@ impl Memory {
         locked(&self.dictionaries)
     }
 
-    pub(super) fn engines(&self) -> MutexGuard<'_, BTreeMap<String, &'static str>> {
+    pub(super) fn engines(&self) -> MutexGuard<'_, BTreeMap<String, super::engines::Engine>> {
         locked(&self.engines)
     }
 
