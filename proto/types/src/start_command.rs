@@ -46,7 +46,10 @@ impl PlanRequest {
             RolloutKind::Isolation => {
                 let mut command = CommandLine(isolate_command(&self.cluster));
                 let checks = self.overrides.iter().map(|(name, _)| split_override(name).0);
-                command.option("--override", checks.map(|check| format!("{check}=REASON")));
+                let (disk_risk, checks): (Vec<_>, Vec<_>) =
+                    checks.partition(|it| *it == CheckName::RecoveryWait);
+                command.flag("--accept-disk-risk", !disk_risk.is_empty());
+                command.option("--override", checks.iter().map(|check| format!("{check}=REASON")));
                 return command.0;
             }
             RolloutKind::Restart => "restart",

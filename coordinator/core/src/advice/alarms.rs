@@ -95,7 +95,9 @@ fn is_worse(old: &Alarm, new: &Alarm) -> bool {
     if old.is_outage {
         old.is_blind && !new.is_blind
     } else {
-        new.is_outage || !new.hosts.is_subset(&old.hosts)
+        new.is_outage
+            || !new.hosts.is_subset(&old.hosts)
+            || !new.lost_beside_isolation.is_subset(&old.lost_beside_isolation)
     }
 }
 

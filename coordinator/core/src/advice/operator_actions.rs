@@ -25,7 +25,12 @@ use crate::{
 };
 
 /// Says how to start a node that nothing may restart.
-pub(crate) fn start_now_remedy(host: &HostId, node: &NodeFacts) -> String {
+pub(crate) fn start_now_remedy(
+    state: &State,
+    cluster: &ClusterId,
+    host: &HostId,
+    node: &NodeFacts,
+) -> String {
     let NodeSpec { role, address, port, .. } = &node.spec;
     let as_root = |command: &str| format!("start it now, as root on {host}: `{command}`");
     let script = match role {
@@ -33,6 +38,13 @@ pub(crate) fn start_now_remedy(host: &HostId, node: &NodeFacts) -> String {
         _ if !node.start_command.is_empty() => return as_root(&node.start_command),
         NodeRole::Controller => "startController.sh",
         NodeRole::DdbAgent => "startAgent.sh",
+        NodeRole::DataNode | NodeRole::ComputeNode if is_agent_isolated(state, cluster, host) => {
+            let command = repair_command(cluster);
+            return format!(
+                "the isolation has stopped its DolphinDB agent, which would also start the isolated \
+                 nodes. Repair {host} now: `{command}`"
+            );
+        }
         NodeRole::DataNode | NodeRole::ComputeNode => {
             let call = format!("startDataNode([\"{address}:{port}\"])");
             return format!("start it now: `{call}` on the leading DolphinDB controller");
@@ -42,6 +54,13 @@ pub(crate) fn start_now_remedy(host: &HostId, node: &NodeFacts) -> String {
         "start it now on {host}, as DolphinDB's account and not as root: run your `{script}` in \
          its own directory"
     )
+}
+
+fn is_agent_isolated(state: &State, cluster: &ClusterId, host: &HostId) -> bool {
+    state.isolations(cluster).filter(|(isolated, _)| *isolated == host).any(|(_, plan)| {
+        let mut nodes = plan.host(host).into_iter().flat_map(|it| &it.nodes);
+        nodes.any(|it| it.role == NodeRole::DdbAgent && plan.isolated.contains(&it.alias))
+    })
 }
 
 /// Returns the command that declares a host dead. It includes the fencing token, so that nobody

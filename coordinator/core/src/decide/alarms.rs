@@ -133,6 +133,11 @@ impl Duty {
 
         alarm.reasons.extend(unproven.cloned());
         self.add_due_concerns(&mut alarm, concerns, has_trouble_lasted, is_first, now_ms);
+        // The operator knows of the isolated host, and was told that it can wait.
+        if state.isolations(cluster).next().is_some() {
+            let losses = alarm.reasons.iter().filter(|why| why.code == Code::NodeLost);
+            alarm.lost_beside_isolation.extend(losses.map(|why| why.subject.clone()));
+        }
         if serves_again && !alarm.reasons.is_empty() {
             alarm.is_outage = false;
         }

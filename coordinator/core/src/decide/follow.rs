@@ -254,8 +254,9 @@ impl<'a> RolloutDecider<'a> {
         let mut exited = self.exited_nodes().into_iter();
         let old_node = exited
             .find(|(_, node)| why.is_about(&node.spec.alias) && self.rollout.is_old_node_down(why));
-        let start_remedy =
-            old_node.map(|(host, node)| operator_actions::start_now_remedy(host, node));
+        let start_remedy = old_node.map(|(host, node)| {
+            operator_actions::start_now_remedy(self.state, &self.rollout.cluster, host, node)
+        });
         start_remedy.map_or_else(|| why.remedy.clone(), Remedy::from).then(repair)
     }
 

@@ -241,7 +241,7 @@ impl<'a> LossReview<'a> {
                 "its host is locked: `grayfin rollout abort {id}`, and start it when that has \
                  ended"
             ),
-            None => start_now_remedy(owner, local),
+            None => start_now_remedy(self.state, self.cluster, owner, local),
         };
         Reason::new(
             Code::NodeLost,

@@ -315,7 +315,8 @@ fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Poli
     if let Some(soak_ms) = request.soak_ms {
         policy.soak_ms = soak_ms;
     }
-    if request.kind().is_turn() {
+    // A suspension ends with the lock, and an isolated node stays down.
+    if request.kind().is_turn() || request.kind().is_isolation() {
         policy.recovery = RecoveryPolicy::Allow;
     } else if let Some(recovery) = request.recovery {
         policy.recovery = recovery;

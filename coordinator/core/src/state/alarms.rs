@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
-    ClusterId, Code, HostId, NodeAlias, Token, reason::Reason, rollout::RolloutState,
+    ClusterId, Code, HostId, NodeAlias, Token, plan::Plan, reason::Reason, rollout::RolloutState,
 };
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ pub struct Alarm {
     pub is_blind: bool,
     /// The hosts whose nodes were lost or have failed since it was raised.
     pub hosts: BTreeSet<HostId>,
+    /// The subjects that were lost since then, beside an isolation. Each is notified once.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost_beside_isolation: BTreeSet<String>,
 }
 
 /// The nodes whose last decisive probe has failed. Only a probe that works ends that, so it outlasts
@@ -95,6 +98,18 @@ impl State {
     pub(crate) fn is_latest(&self, rollout: &Rollout) -> bool {
         !rollout.state.is_final()
             || self.latest_rollout(&rollout.cluster).is_some_and(|it| it.id == rollout.id)
+    }
+
+    /// The hosts that an isolation has left with nodes down, each with its plan.
+    pub(crate) fn isolations(&self, cluster: &ClusterId) -> impl Iterator<Item = (&HostId, &Plan)> {
+        self.failed_hosts(cluster).filter_map(|record| {
+            let host = &record.failure.host;
+            let token = record.left_down?;
+            let mut isolations = self.rollouts.values().filter(|it| it.plan.kind().is_isolation());
+            let rollout =
+                isolations.find(|it| it.host(host).is_some_and(|run| run.token == Some(token)))?;
+            Some((host, &rollout.plan))
+        })
     }
 
     pub(crate) fn is_muted(&self, cluster: &ClusterId, host: &HostId) -> bool {

@@ -563,7 +563,7 @@ impl Situation<'_> {
                 Code::NodeDown,
                 node.spec.alias.as_str(),
                 evidence,
-                start_now_remedy(host, node),
+                start_now_remedy(self.state, self.cluster, host, node),
             )
         })
         .collect()

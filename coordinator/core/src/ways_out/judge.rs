@@ -341,6 +341,10 @@ impl Judge<'_> {
                 self.failed_hosts(),
             );
             vec![Risk { consent: override_of(REPAIR_WINDOW), text }]
+        } else if gate == Gate::RecoveryWait && request.kind().is_isolation() {
+            // Clients suffer meanwhile, so space that cannot be read is a risk too, and no wait.
+            let doubts = reasons.filter(|why| why.code != Code::FactStale);
+            doubts.map(|why| risk_of(Consent::DiskRisk, why)).collect()
         } else if gate == Gate::MemoryLoss && is_blocked {
             // Objects come first: to give one up covers its rows too.
             let has_objects = reasons.clone().any(|why| why.code == Code::MemoryLoss);
@@ -431,6 +435,9 @@ fn with_consent(mut request: PlanRequest, consent: &Consent) -> PlanRequest {
                 return request.with_row_loss(name.clone());
             }
             request.accept_losses.push(name.clone());
+        }
+        Consent::DiskRisk if !is_overridden(Gate::RecoveryWait.name()) => {
+            return request.with_override(Gate::RecoveryWait.name());
         }
         Consent::Vendor => request.rollback = Some(RollbackConsent::template(true)),
         Consent::CompatRisk => request.accept_compat_risk = Some("REASON".to_owned()),

@@ -28,8 +28,8 @@ pub(super) struct ConsentArgs {
     /// The reason, for the event log and the report
     #[arg(long)]
     reason: Option<String>,
-    /// Leave the host down until its repair, even if recovery could fill the disks of the other
-    /// hosts
+    /// Leave the host or an isolated node down until its repair, even if recovery could fill the
+    /// disks of the other hosts
     #[arg(long)]
     accept_disk_risk: bool,
     /// Accept that the older version may damage data; `grayfin help rollback` says how

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     CanaryState, Code, HostId, NodeAlias, Remedy, VolumePurpose,
+    host::NodeFacts,
     host::VolumeFacts,
     ids::NodeRole,
     plan::{CanarySpec, RecoveryPolicy},
     reason::Reason,
+    start_command::isolate_command,
     text::{self, format_duration, quoted},
 };
 
@@ -117,9 +119,22 @@ pub(in crate::gates) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
             }
             Ok(findings)
         }
+        RecoveryPolicy::Allow if isolates_no_data_node(input) => Ok(Findings::default()),
         RecoveryPolicy::Allow => check_recovery_space(input),
         RecoveryPolicy::Refuse => check_predicted_downtime(input),
     }
+}
+
+fn isolates_no_data_node(input: &GateInput<'_>) -> bool {
+    let planned = input.rollout.map(|it| &it.plan.isolated);
+    let isolated = input.request.map(|it| &it.isolate).or(planned);
+    let is_isolated = |node: &NodeFacts| isolated.is_some_and(|it| it.contains(&node.spec.alias));
+    let has_none = |host| {
+        input.host_facts(host).is_ok_and(|facts| {
+            facts.nodes.iter().all(|it| it.spec.role != NodeRole::DataNode || !is_isolated(it))
+        })
+    };
+    input.kind.is_isolation() && input.hosts.iter().all(has_none)
 }
 
 /// DolphinDB copies the replicas of a host that stays down to the other hosts, until their volumes
@@ -144,6 +159,12 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
         let needed = data_volumes(input, host)?.iter().map(used_bytes).fold(0, u64::saturating_add);
         let free = cluster_usable_bytes.saturating_sub(usable_bytes(input, host)?);
         if free < needed {
+            let remedy = if input.kind.is_isolation() {
+                let command = isolate_command(input.cluster);
+                format!("free disk space there, or accept the risk: `{command} --accept-disk-risk`")
+            } else {
+                "leave `--recovery` out, or `--recovery suspend`: nothing is copied then".to_owned()
+            };
             findings.block(Reason::new(
                 Code::RecoveryWait,
                 host.to_string(),
@@ -153,7 +174,7 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
                     text::format_bytes(needed),
                     text::format_bytes(free)
                 ),
-                "leave `--recovery` out, or `--recovery suspend`: nothing is copied then",
+                remedy,
             ));
         }
     }

@@ -3,11 +3,11 @@
 use grayfin_coordinator_core::gates::failures;
 use grayfin_types::{
     Code,
-    plan::PlanRequest,
-    reason::Observed,
+    plan::{PlanRequest, RecoveryPolicy},
+    reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
     step::Step,
-    ways_out::{Goal, WayKind, WayStep},
+    ways_out::{Consent, Goal, WayKind, WayStep},
 };
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
         ways_out::way,
     },
     support::{
-        model::{alias, host},
+        model::{NEW, alias, cluster, host},
         probes::FAST,
         typing::type_command,
         world::{World, request},
@@ -150,4 +150,84 @@ fn a_request_for_a_controller_or_a_healthy_host_is_refused() {
             "{node}"
         );
     }
+}
+
+/// DolphinDB copies the chunks of a node that stays down, and the other hosts have no room for them.
+fn crowd(world: &mut World) {
+    (world.model.crowded, world.model.recovery_wait_ms) = (true, 60_000);
+    world.steps(30);
+}
+
+#[test]
+fn an_isolation_needs_room_for_the_recovery_or_a_consent() {
+    let mut world = halted_by_writes();
+    assert_eq!(way(&world, WayKind::Isolate).unwrap().risks, []);
+    crowd(&mut world);
+    let isolation = way(&world, WayKind::Isolate).unwrap();
+    assert_eq!(isolation.blockers, []);
+    assert!(isolation.risks.iter().map(|it| &it.consent).eq([&Consent::DiskRisk]), "{isolation:?}");
+    assert!(isolation.commands.last().unwrap().ends_with("--way isolate --accept-disk-risk"));
+
+    world.abort();
+    let steps = way(&world, WayKind::Isolate).unwrap().steps;
+    let [WayStep::Start(accepted)] = &steps[..] else { panic!("{steps:?}") };
+    for recovery in [None, Some(RecoveryPolicy::Suspend)] {
+        let request = PlanRequest { overrides: Vec::new(), recovery, ..(**accepted).clone() };
+        let [why] = failures(&world.plan(&request).findings).try_into().unwrap();
+        assert!(why.code == Code::RecoveryWait && why.remedy.contains("--accept-disk-risk"));
+    }
+    take(&mut world, WayKind::Isolate);
+    assert_eq!(world.rollout_state(), Some(RolloutState::Succeeded));
+}
+
+fn with_isolated_compute_node() -> World {
+    let mut world = World::new(3);
+    world.model.add_compute_node(2);
+    world.model.restart_interval_s = Observed::Known(30);
+    world.look_around(NEW);
+    behave(&mut world, |it| if it.spec.alias == alias("compute2") { new_fails(it) } else { FAST });
+    assert!(world.start(&request(CANARY)).ready);
+    world.until("an alarm", |it| !it.state.alarms.is_empty());
+    crowd(&mut world);
+
+    // It has no chunks.
+    assert_eq!(way(&world, WayKind::Isolate).unwrap().risks, []);
+    take(&mut world, WayKind::Isolate);
+    assert!(down_nodes(&world).contains(&"agent2") && down_nodes(&world).len() == 2);
+    world
+}
+
+#[test]
+fn each_node_that_is_lost_after_an_isolation_raises_a_new_alarm() {
+    for delay_ms in [0, 39_000, 120_000] {
+        let mut world = with_isolated_compute_node();
+        let isolated_ms = world.now_ms;
+        world.until("the delay", |it| it.now_ms >= isolated_ms + delay_ms);
+
+        for node in ["node2", "ctl2"] {
+            let (sent, lost_ms) = (world.state.notifications.pending.len(), world.now_ms);
+            world.model.set_up(&alias(node), false, lost_ms);
+            world.until("a minute", |it| it.now_ms >= lost_ms + 60_000);
+            let texts = world.state.notifications.pending.iter().skip(sent).map(|it| &it.text);
+            let calls = Vec::from_iter(texts.filter(|it| it.contains("needs you now")));
+            assert!(calls.len() == 1 && calls[0].contains(node), "{delay_ms} {node}: {calls:?}");
+        }
+    }
+}
+
+#[test]
+fn no_remedy_needs_the_dolphindb_agent_that_an_isolation_has_stopped() {
+    let mut world = with_isolated_compute_node();
+    world.model.set_up(&alias("node2"), false, world.now_ms);
+    let is_about_node = |why: &&Reason| why.is_about(&alias("node2"));
+    world.until("an alarm", |it| {
+        it.state.alarm_reasons(&cluster()).iter().any(|it| is_about_node(&it))
+    });
+    let why = world.state.alarm_reasons(&cluster()).iter().find(is_about_node).unwrap();
+    assert!(why.remedy.contains("`grayfin rollout repair trade`"), "{why:?}");
+    assert!(!format!("{:?}", world.status()).contains("startDataNode"));
+
+    behave(&mut world, |_| FAST);
+    take(&mut world, WayKind::Fix);
+    assert_eq!(down_nodes(&world), [""; 0]);
 }

@@ -99,6 +99,8 @@ pub(crate) struct Model {
     pub(crate) restart_interval_s: Observed<u64>,
     /// The volumes of data nodes are nearly full.
     pub(crate) crowded: bool,
+    /// `dfsRecoveryWaitTime`; 0 turns recovery off.
+    pub(crate) recovery_wait_ms: u64,
     pub(crate) is_disk_full: bool,
     pub(crate) settled_at: u64,
     pub(crate) elections: u32,
@@ -175,6 +177,7 @@ impl Model {
             copies_to: Vec::new(),
             restart_interval_s: Observed::Known(0),
             crowded: false,
+            recovery_wait_ms: 0,
             is_disk_full: false,
             settled_at: 0,
             elections: 0,
@@ -397,6 +400,7 @@ impl Model {
             recovery_tasks: Observed::Known(self.recovery_tasks),
             copies_to: self.copies_to.clone(),
             uses: self.uses.clone(),
+            recovery_wait_ms: Observed::Known(self.recovery_wait_ms),
             ..fakes::cluster(&cluster(), from)
         }
     }
