@@ -72,8 +72,8 @@ async fn a_new_table_leaves_every_node_running_and_a_retry_accepts_nothing() {
     for _ in 0..2 {
         let StepError { code, message, .. } = quiesce(&host).await.unwrap_err();
         assert_eq!((code, host.count()), (Code::MemoryLoss, 3), "{message}");
-        assert!(message.contains("--accept-loss node43/stream_table/orders`"), "{message}");
-        assert!(message.contains("`grayfin rollout abort r1`"), "{message}");
+        assert!(message.contains("node43/stream_table/orders"), "{message}");
+        assert!(message.ends_with("--way finish`"), "{message}");
         host.undo_from(Step::Quiesce).await;
     }
     host.fake.set(|inner| inner.memory = vec![table("accepted")]);
@@ -146,11 +146,11 @@ async fn with_overlapping_jobs() -> Host {
 }
 
 #[tokio::test]
-async fn jobs_that_always_overlap_halt_the_stop_and_name_their_consent() {
+async fn jobs_that_always_overlap_halt_the_stop_and_name_the_way_out() {
     let host = with_overlapping_jobs().await;
     let StepError { code, message, .. } = quiesce(&host).await.unwrap_err();
     assert_eq!((code, host.count()), (Code::JobsOverlap, 3), "{message}");
-    assert!(message.contains("--accept-loss short-jobs`"), "{message}");
+    assert!(message.ends_with("--way finish`"), "{message}");
 }
 
 #[tokio::test]
@@ -292,12 +292,7 @@ async fn objects_that_are_expected_back_permit_the_stop_and_are_compared() {
         plan.expected_back = Some(ObjectList { digest: "0badcafe".into(), names });
     };
     let message = quiesce(&host).await.unwrap_err().message;
-    assert!(
-        message.contains("--expect-back 0badcafe")
-            && message.contains("/later")
-            && !message.contains("/bids"),
-        "{message}"
-    );
+    assert!(message.contains("/later") && !message.contains("/bids"), "{message}");
     host.undo_from(Step::Quiesce).await;
 
     host.fake.set(|inner| inner.memory = vec![table("bids"), table("asks")]);

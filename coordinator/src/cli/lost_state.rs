@@ -316,7 +316,7 @@ fn confirm_host(
 
     let reason = match reason {
         Some(reason) => Some(reason),
-        None => placeholders::ask(output, "", "Type a reason to continue, or nothing to stop:")?,
+        None => placeholders::ask(output, "Type a reason to continue, or nothing to stop:")?,
     };
     reason.ok_or_else(|| Error::unconfirmed("nothing was changed"))
 }

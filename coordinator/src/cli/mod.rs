@@ -3,6 +3,7 @@
 mod abort;
 mod certificates;
 mod client;
+mod consents;
 mod control;
 mod coordinators;
 mod examples;

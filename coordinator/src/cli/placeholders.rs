@@ -63,7 +63,7 @@ fn value_of(placeholder: &str, can_ask: bool, output: Output) -> Result<String, 
     if can_ask {
         let question =
             format!("`{placeholder}` is a placeholder. Type the real value, or nothing to stop:");
-        return ask(output, "", &translate(&question))?
+        return ask(output, &translate(&question))?
             .ok_or_else(|| Error::unconfirmed("nothing was changed"));
     }
 
@@ -79,8 +79,8 @@ fn value_of(placeholder: &str, can_ask: bool, output: Output) -> Result<String, 
 }
 
 /// Prompts until the answer is no placeholder. `None` if it declines.
-pub(super) fn ask(output: Output, preface: &str, question: &str) -> Result<Option<String>, Error> {
-    let mut answer = output.prompt(&format!("{preface}{question} "))?;
+pub(super) fn ask(output: Output, question: &str) -> Result<Option<String>, Error> {
+    let mut answer = output.prompt(&format!("{question} "))?;
     while PLACEHOLDERS.contains(&answer.trim()) {
         answer = output.prompt(&format!("{question} "))?;
     }

@@ -2,20 +2,19 @@
 
 mod args;
 mod assess;
-mod consents;
 mod screen;
 
 use std::time::Duration;
 
 use clap::Args;
 use grayfin_coordinator_core::plan::differs_only_in_consents;
-use grayfin_language::translate;
 use grayfin_proto::{
     v1::{StartRequest, StartResponse},
     wire::documents,
 };
 use grayfin_types::{
     CheckName, ClusterId, RolloutId, RolloutKind,
+    consent::Consent,
     plan::{Plan, PlanRequest, PlanResponse},
     reason::{CheckDecision, CheckReport},
     rollback::RISK,
@@ -33,6 +32,7 @@ pub(crate) use self::{
 };
 use crate::cli::{
     client::{Client, new_request_id, operator_client},
+    consents::{self, Question, ensure_cluster_named},
     output::{Error, Exit, Output},
     status_view,
     text::{Text, Tone},
@@ -134,7 +134,12 @@ pub(crate) async fn start(
         }
     };
     let Some(id) = rollout else {
-        return Err(refusal(&request, &answer));
+        let mut error = refusal(&request, &answer);
+        if let Some(command) = &mut error.command {
+            command.extend(start_args.yes.then_some(" --yes"));
+            command.extend(args.confirm.iter().flat_map(|name| [" --confirm ", name]));
+        }
+        return Err(error);
     };
 
     let hash = answer.plan.as_ref().map_or("", |plan| plan.hash.as_str());
@@ -194,9 +199,7 @@ async fn confirm_plan(
             let risk = format!("these versions are proven only on {}", proof.source);
             text.paragraph(Tone::Wait, "risk: ", &risk, output.width());
         }
-        // Nobody accepts what `--quiet` has hidden.
-        Output { quiet: false, ..output }.print_note(text.render(false).trim_end());
-        return confirm_consents(client, request, plan, &preflight, output).await;
+        return confirm_consents(client, request, plan, text, &preflight, output).await;
     }
 
     output.print_note(&draw_plan_response(&answer, false, output.width()).render(false));
@@ -215,15 +218,24 @@ async fn confirm_consents(
     client: &Client,
     request: &mut PlanRequest,
     shown: &Plan,
+    screen: Text,
     preflight: &Preflight,
     output: Output,
 ) -> Result<PlanConfirmation, Error> {
-    let Some(completed) = consents::ask(request, shown, preflight, &start_prompt(shown), output)?
-    else {
+    let question = Question {
+        screen,
+        risks: &preflight.risks,
+        confirmation: Some(&start_prompt(shown)),
+        expect_tables: preflight.expect_back.clone().map(Consent::ExpectBack),
+        vendor_reference: None,
+    };
+    let Some(answers) = consents::ask(question, output)? else {
         output.print_note("Nothing was started.");
         return Ok(PlanConfirmation::Declined);
     };
-    *request = completed;
+    let give = |request: PlanRequest, consent| request.with_consent(consent, &answers.reason);
+    *request = answers.consents.iter().fold(request.clone(), give);
+    request.consent_reason = Some(answers.reason);
 
     let answer = fetch_plan(client, request, Output { quiet: true, ..output }).await?;
     match answer.plan.as_ref().filter(|_| answer.ready) {
@@ -310,20 +322,12 @@ fn check_start_time(request: &PlanRequest, output: Output) -> Result<(), Error> 
     Ok(())
 }
 
-/// The risk is part of the prompt: `--yes` and `--quiet` hide the plan.
+/// The risk stands above the prompt: `--yes` and `--quiet` hide the plan.
 fn confirm_rollback(cluster: &ClusterId, output: Output) -> Result<(), Error> {
     let mut warning = Text::default();
     warning.paragraph(Tone::Plain, "", RISK, output.width());
-    let question = format!("Type `{cluster}` to accept this risk:");
-    let name = output.prompt(&format!("{}{} ", warning.render(false), translate(&question)))?;
-    ensure_cluster_named(name.trim(), cluster)
-}
-
-pub(super) fn ensure_cluster_named(name: &str, cluster: &ClusterId) -> Result<(), Error> {
-    if name != cluster.as_str() {
-        return Err(Error::unconfirmed(format!("`{name}` is not `{cluster}`: nothing was done")));
-    }
-    Ok(())
+    Output { quiet: false, ..output }.print_note(warning.render(false).trim_end());
+    consents::confirm_cluster(cluster, output)
 }
 
 /// Builds the question asked before a start. It summarizes the rollout, because the plan may have

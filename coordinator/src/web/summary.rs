@@ -11,6 +11,7 @@ use grayfin_language::translate;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, RolloutKind,
     caveats::Caveats,
+    consent::Consent,
     host::PendingSetting,
     known_problems::KnownRisk,
     memory::{ObjectList, describe_objects},
@@ -19,12 +20,13 @@ use grayfin_types::{
     proofs::EvidenceKind,
     rollout::{DataLoss, HostStatus, RolloutState, RolloutStatus, UnverifiedRows},
     scheduled_jobs::MissedRuns,
+    start_command::override_consent,
     status_view::StatusView,
     text::Attribution,
     text::{format_bytes, format_count, format_duration, pluralize},
 };
 use maud::{Html, html};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::timeline::{
     Halt, Timeline,
@@ -117,7 +119,8 @@ struct HaltSummary {
 /// A risk that an operator accepted.
 #[derive(Debug, Serialize)]
 struct Waiver {
-    kind: WaiverKind,
+    #[serde(rename = "kind", serialize_with = "serialize_kind")]
+    consent: Consent,
     subject: String,
     by: String,
     reason: String,
@@ -126,56 +129,18 @@ struct Waiver {
     objects: BTreeSet<String>,
 }
 
-#[derive(Debug, Clone, Copy, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum WaiverKind {
-    Compatibility,
-    RollbackRisk,
-    VendorConfirmation,
-    Override,
-    Vouch,
-    AcceptedLoss,
-    ExpectedBack,
-    KeptEdits,
-    ReplacedEdits,
-    DiskRisk,
-    Kill,
-    Proof,
-    FailedHost,
-    LostRows,
-    UnverifiedRows,
-}
-
-impl WaiverKind {
-    const fn label(self) -> &'static str {
-        match self {
-            Self::Compatibility => "Compatibility waiver",
-            Self::RollbackRisk => "Rollback risk accepted",
-            Self::VendorConfirmation => "Confirmed by the vendor",
-            Self::Override => "Ignored check",
-            Self::Vouch => "Vouched for",
-            Self::AcceptedLoss => "Accepted loss",
-            Self::ExpectedBack => "Objects expected back",
-            Self::KeptEdits => "Edited files to keep",
-            Self::ReplacedEdits => "Edited files to replace",
-            Self::DiskRisk => "Disk risk accepted",
-            Self::Kill => "SIGKILL allowed",
-            Self::Proof => "Relied on the proof of",
-            Self::FailedHost => "Failed host acknowledged",
-            Self::LostRows => "Lost rows acknowledged",
-            Self::UnverifiedRows => "Unverified rows acknowledged",
-        }
-    }
+fn serialize_kind<S: Serializer>(consent: &Consent, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(consent.spec().waiver_kind)
 }
 
 impl Waiver {
-    fn new(kind: WaiverKind, subject: &str, by: &str, reason: &str) -> Self {
+    fn new(consent: Consent, subject: &str, by: &str, reason: &str) -> Self {
         let [subject, by, reason] = [subject, by, reason].map(str::to_owned);
-        Self { kind, subject, by, reason, objects: BTreeSet::new() }
+        Self { consent, subject, by, reason, objects: BTreeSet::new() }
     }
 
-    fn for_objects(kind: WaiverKind, subject: &str, by: &str, objects: &ObjectList) -> Self {
-        Self { objects: objects.names.clone(), ..Self::new(kind, subject, by, "") }
+    fn for_objects(consent: Consent, subject: &str, by: &str, objects: &ObjectList) -> Self {
+        Self { objects: objects.names.clone(), ..Self::new(consent, subject, by, "") }
     }
 
     fn render(&self) -> Html {
@@ -183,12 +148,12 @@ impl Waiver {
         if self.objects.is_empty() {
             let has_both = !self.subject.is_empty() && !self.reason.is_empty();
             return html! {
-                p.note.wait { (label(self.kind.label())) (self.subject) @if has_both { ": " } (self.reason) (author) }
+                p.note.wait { (label(self.consent.spec().label)) (self.subject) @if has_both { ": " } (self.reason) (author) }
             };
         }
 
         let objects = pluralize(self.objects.len(), "object");
-        let meaning = if matches!(self.kind, WaiverKind::ExpectedBack) {
+        let meaning = if matches!(self.consent, Consent::ExpectBack(_)) {
             format!("a restart loses {objects} in memory, which startup scripts must create again")
         } else {
             format!(
@@ -197,7 +162,7 @@ impl Waiver {
         };
         html! {
             .note.wait {
-                p { (label(self.kind.label())) (translate(&meaning)) (author) }
+                p { (label(self.consent.spec().label)) (translate(&meaning)) (author) }
                 details id={ "objects-" (self.subject) } {
                     summary { (translate(&format!("Those of the digest {digest}", digest = self.subject))) }
                     p { (LocalizedText(&describe_objects(&self.objects))) }
@@ -226,10 +191,10 @@ fn waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
 fn test_row_waivers(rollout: &Rollout) -> Vec<Waiver> {
     let mut waivers = Vec::new();
     if let Some(consent) = rollout.loss.as_ref().and_then(|loss| loss.acknowledged.as_ref()) {
-        waivers.push(Waiver::new(WaiverKind::LostRows, "", &consent.by, &consent.reason));
+        waivers.push(Waiver::new(Consent::LostRows, "", &consent.by, &consent.reason));
     }
     if let Some(consent) = rollout.unverified.as_ref().and_then(|rows| rows.acknowledged.as_ref()) {
-        waivers.push(Waiver::new(WaiverKind::UnverifiedRows, "", &consent.by, &consent.reason));
+        waivers.push(Waiver::new(Consent::UnverifiedRows, "", &consent.by, &consent.reason));
     }
     waivers
 }
@@ -238,11 +203,11 @@ fn test_row_waivers(rollout: &Rollout) -> Vec<Waiver> {
 fn compatibility_waiver(rollout: &Rollout) -> Option<Waiver> {
     let evidence = rollout.plan.compatibility.evidence.as_ref()?;
     if let Some(Attribution { by, reason }) = &evidence.operator {
-        return Some(Waiver::new(WaiverKind::Compatibility, "", by, reason));
+        return Some(Waiver::new(Consent::CompatRisk, "", by, reason));
     }
     let is_new_proof = evidence.kind == EvidenceKind::Site && evidence.first;
     let reason = rollout.plan.consent_reason.as_deref().unwrap_or_default();
-    is_new_proof.then(|| Waiver::new(WaiverKind::Proof, &evidence.source, &rollout.by, reason))
+    is_new_proof.then(|| Waiver::new(Consent::Proof, &evidence.source, &rollout.by, reason))
 }
 
 /// The consents to kill nodes, to roll back, and to override checks.
@@ -250,19 +215,29 @@ fn safeguard_waivers(rollout: &Rollout, timeline: &Timeline) -> Vec<Waiver> {
     let plan = &rollout.plan;
     let mut waivers = Vec::new();
     if plan.requested.as_ref().is_some_and(|it| it.allow_kill) {
-        waivers.push(Waiver::new(WaiverKind::Kill, "", &rollout.by, ""));
+        waivers.push(Waiver::new(Consent::Kill, "", &rollout.by, ""));
     }
     for (by, reason) in &timeline.accepted_failures {
-        waivers.push(Waiver::new(WaiverKind::Override, FAILED_VERSION, by, reason));
+        waivers.push(Waiver::new(
+            Consent::Override(FAILED_VERSION.to_owned()),
+            FAILED_VERSION,
+            by,
+            reason,
+        ));
     }
     if let Some(consent) = &plan.rollback {
-        waivers.push(Waiver::new(WaiverKind::RollbackRisk, "", &rollout.by, &consent.reason));
+        waivers.push(Waiver::new(Consent::RollbackRisk, "", &rollout.by, &consent.reason));
         if let Some(reference) = consent.vendor_confirmation() {
-            waivers.push(Waiver::new(WaiverKind::VendorConfirmation, "", &rollout.by, reference));
+            waivers.push(Waiver::new(Consent::Vendor, "", &rollout.by, reference));
         }
     }
     for it in &plan.overrides {
-        waivers.push(Waiver::new(WaiverKind::Override, it.gate.as_str(), &it.by, &it.reason));
+        waivers.push(Waiver::new(
+            override_consent(plan.kind(), &it.gate),
+            it.gate.as_str(),
+            &it.by,
+            &it.reason,
+        ));
     }
     waivers
 }
@@ -273,14 +248,19 @@ fn host_waivers(rollout: &Rollout) -> Vec<Waiver> {
     for run in &rollout.hosts {
         let host = run.host.as_str();
         if let Some(consent) = &run.acknowledged {
-            waivers.push(Waiver::new(WaiverKind::FailedHost, host, &consent.by, &consent.reason));
+            waivers.push(Waiver::new(Consent::FailedHost, host, &consent.by, &consent.reason));
         }
         if let Some(consent) = &run.disk_risk {
-            waivers.push(Waiver::new(WaiverKind::DiskRisk, host, &consent.by, &consent.reason));
+            waivers.push(Waiver::new(Consent::DiskRisk, host, &consent.by, &consent.reason));
         }
         for vouch in &run.vouches {
             let subject = [host, vouch.fact.name()].join(", ");
-            waivers.push(Waiver::new(WaiverKind::Vouch, &subject, &vouch.by, &vouch.reason));
+            waivers.push(Waiver::new(
+                Consent::Vouch(vouch.fact.name().to_owned()),
+                &subject,
+                &vouch.by,
+                &vouch.reason,
+            ));
         }
     }
     waivers
@@ -290,31 +270,31 @@ fn host_waivers(rollout: &Rollout) -> Vec<Waiver> {
 fn edit_and_loss_waivers(rollout: &Rollout) -> Vec<Waiver> {
     let plan = &rollout.plan;
     let mut waivers = Vec::new();
-    for (kind, is_kept) in [(WaiverKind::KeptEdits, true), (WaiverKind::ReplacedEdits, false)] {
+    for (consent, is_kept) in [(Consent::KeepEdits, true), (Consent::ReplaceEdits, false)] {
         if let Some(edits) = &plan.edits
             && let Some(files) =
                 edits.describe(|it| it.needs_choice() && it.is_kept(edits.choice) == is_kept)
         {
-            waivers.push(Waiver::new(kind, &files, &rollout.by, ""));
+            waivers.push(Waiver::new(consent, &files, &rollout.by, ""));
         }
     }
     if let Some(list) = &plan.expected_back {
         waivers.push(Waiver::for_objects(
-            WaiverKind::ExpectedBack,
+            Consent::ExpectBack(list.digest.clone()),
             &list.digest,
             &rollout.by,
             list,
         ));
     }
     for job in &plan.expected_jobs {
-        waivers.push(Waiver::new(WaiverKind::ExpectedBack, job, &rollout.by, ""));
+        waivers.push(Waiver::new(Consent::ExpectBack(job.clone()), job, &rollout.by, ""));
     }
     for loss in &plan.accepted_losses {
-        waivers.push(Waiver::new(WaiverKind::AcceptedLoss, loss, &rollout.by, ""));
+        waivers.push(Waiver::new(Consent::Loss(loss.clone()), loss, &rollout.by, ""));
     }
     if let Some(list) = &plan.accepted_row_loss {
         let name = list.row_loss_name();
-        waivers.push(Waiver::for_objects(WaiverKind::AcceptedLoss, &name, &rollout.by, list));
+        waivers.push(Waiver::for_objects(Consent::Loss(name.clone()), &name, &rollout.by, list));
     }
     waivers
 }

@@ -325,3 +325,15 @@ fn the_choice_for_shared_tables_can_be_declined() {
         running.stop().await.unwrap();
     });
 }
+
+#[test]
+fn the_command_of_a_refusal_works_in_the_script_that_was_refused() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = site(&lab, with_rows).await;
+        let refusal = grayfin(&lab, &["rollout", "restart", "--yes"]).await.expect(1).err;
+        let command = refusal.lines().last().unwrap().split_whitespace().skip(1);
+        grayfin(&lab, &Vec::from_iter(command.filter(|it| *it != "--watch"))).await.expect(0);
+        running.stop().await.unwrap();
+    });
+}

@@ -11,6 +11,7 @@ pub mod calendar;
 pub mod caveats;
 mod checks;
 pub mod cluster;
+pub mod consent;
 pub mod edited_files;
 pub mod events;
 pub mod fleet;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ObjectKind,
+    consent::Consent,
     host::{MemoryObject, NodeSpec, Unpersisted},
     subscriptions::is_same_topic,
     subscriptions::publisher_alias,
@@ -152,6 +153,12 @@ pub const fn is_shared_kind(kind: &ObjectKind) -> bool {
 /// The same for a value of `--accept-loss`.
 pub fn is_shared_name(name: &str) -> bool {
     is_shared_kind(&split_name(name).1.into())
+}
+
+/// The shared table or dictionary that a consent gives up.
+pub fn lost_table(consent: &Consent) -> Option<&String> {
+    let Consent::Loss(name) = consent else { return None };
+    is_shared_name(name).then_some(name)
 }
 
 /// Lists objects. Nodes that have the same ones share an entry, and shared tables come first.

@@ -1,6 +1,7 @@
 //! Why something waits, is refused or is unknown: [`Code`], [`Reason`], [`Observed`], and the
 //! results of checks.
 
+use crate::consent::Consent;
 use crate::{CheckName, remedy::Remedy};
 use std::{collections::BTreeMap, fmt};
 
@@ -334,6 +335,9 @@ pub struct Reason {
     /// What clears it, with the exact command where there is one.
     #[serde(flatten)]
     pub remedy: Remedy,
+    /// What an operator can accept in place of the remedy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleared_by: Option<Box<Consent>>,
     /// How many more like it its check has left out. The evidence says so too.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub omitted: usize,
@@ -385,7 +389,12 @@ impl Reason {
         let subject = subject.into();
         let evidence = evidence.into();
         let remedy = remedy.into();
-        Self { code, subject, evidence, remedy, omitted: 0, facts: None }
+        Self { code, subject, evidence, remedy, cleared_by: None, omitted: 0, facts: None }
+    }
+
+    #[must_use]
+    pub fn with_consent(self, consent: Consent) -> Self {
+        Self { cleared_by: Some(Box::new(consent)), ..self }
     }
 
     /// For a wait that has lasted too long: the remedy keeps its advice, and no longer says that

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     CheckName, ClusterId, HostId, RolloutId, RolloutKind,
+    consent::Consent,
     edited_files::EditChoice,
     memory::{is_job_name, row_loss_digest},
     plan::{
@@ -34,6 +35,15 @@ pub fn split_override(name: &str) -> (CheckName, Option<&str>) {
     }
 }
 
+/// The consent that an override stands for. An isolation stores that to the disk risk as one.
+pub fn override_consent(kind: RolloutKind, check: &CheckName) -> Consent {
+    if kind.is_isolation() && *check == CheckName::RecoveryWait {
+        Consent::DiskRisk
+    } else {
+        Consent::Override(check.to_string())
+    }
+}
+
 pub fn isolate_command(cluster: &ClusterId) -> String {
     format!("grayfin rollout repair {cluster} --way isolate")
 }
@@ -45,11 +55,10 @@ impl PlanRequest {
             // Only the repair knows which nodes fail, and it asks for each consent.
             RolloutKind::Isolation => {
                 let mut command = CommandLine(isolate_command(&self.cluster));
-                let checks = self.overrides.iter().map(|(name, _)| split_override(name).0);
-                let (disk_risk, checks): (Vec<_>, Vec<_>) =
-                    checks.partition(|it| *it == CheckName::RecoveryWait);
-                command.flag("--accept-disk-risk", !disk_risk.is_empty());
-                command.option("--override", checks.iter().map(|check| format!("{check}=REASON")));
+                for (name, _) in &self.overrides {
+                    let consent = override_consent(self.kind(), &split_override(name).0);
+                    command.flag(&consent.flag(), true);
+                }
                 return command.0;
             }
             RolloutKind::Restart => "restart",
@@ -74,6 +83,67 @@ impl PlanRequest {
     pub fn replace_commands(&self, rollout: &RolloutId) -> String {
         let start = format!("`{}`", self.start_command());
         format!("`grayfin rollout abort {rollout}`, then {start}")
+    }
+
+    /// Adds a consent, with these words if it takes some. One that it has stays as it is.
+    #[must_use]
+    pub fn with_consent(mut self, consent: &Consent, words: &str) -> Self {
+        if self.has_consent(consent) {
+            return self;
+        }
+        match consent {
+            Consent::Override(check) => self.overrides.push((check.clone(), words.to_owned())),
+            Consent::DiskRisk => {
+                self.overrides.push((CheckName::RecoveryWait.to_string(), words.to_owned()));
+            }
+            Consent::Loss(name) if row_loss_digest(name).is_some() => {
+                return self.with_row_loss(name.clone());
+            }
+            Consent::Loss(name) => self.accept_losses.push(name.clone()),
+            Consent::ExpectBack(digest) => return self.with_expected_back(digest.clone()),
+            Consent::RollbackRisk => {
+                words.clone_into(&mut self.rollback.get_or_insert_default().reason);
+            }
+            Consent::Vendor => {
+                self.rollback.get_or_insert_default().vendor_reference =
+                    RollbackConsent::template(true).vendor_reference;
+            }
+            Consent::CompatRisk => self.accept_compat_risk = Some(words.to_owned()),
+            Consent::Proof => self.accept_proof = true,
+            Consent::KeepEdits => self.edited_files = Some(EditChoice::Keep),
+            Consent::ReplaceEdits => self.edited_files = Some(EditChoice::Replace),
+            Consent::Kill => self.allow_kill = true,
+            Consent::LostRows
+            | Consent::UnverifiedRows
+            | Consent::FailedHost
+            | Consent::Vouch(_) => {}
+        }
+        self
+    }
+
+    pub fn has_consent(&self, consent: &Consent) -> bool {
+        let is_overridden = |check: &str| {
+            self.overrides.iter().any(|(name, _)| split_override(name).0.as_str() == check)
+        };
+        match consent {
+            Consent::Override(check) => is_overridden(check),
+            Consent::DiskRisk => is_overridden(CheckName::RecoveryWait.as_str()),
+            Consent::Loss(name) => self.accept_losses.contains(name),
+            Consent::ExpectBack(digest) => self.expect_back.contains(digest),
+            Consent::RollbackRisk => self.rollback.as_ref().is_some_and(|it| !it.reason.is_empty()),
+            Consent::Vendor => {
+                self.rollback.as_ref().is_some_and(|it| it.vendor_reference.is_some())
+            }
+            Consent::CompatRisk => self.accept_compat_risk.is_some(),
+            Consent::Proof => self.accept_proof,
+            Consent::KeepEdits | Consent::ReplaceEdits => self.edited_files.is_some(),
+            Consent::Kill => self.allow_kill,
+            // Commands of their own give these.
+            Consent::LostRows
+            | Consent::UnverifiedRows
+            | Consent::FailedHost
+            | Consent::Vouch(_) => false,
+        }
     }
 
     /// Adds an override whose reason the operator is to fill in. It replaces an earlier one of that
@@ -301,17 +371,18 @@ impl Plan {
             .replace_commands(rollout)
     }
 
-    /// The commands that accept further losses while a rollout runs. Its plan cannot change, so it
-    /// is started again.
-    pub fn accept_loss_commands(
-        &self,
-        rollout: &RolloutId,
-        names: &[String],
-        wall_ms: u64,
-    ) -> String {
-        let mut request = self.repeat_request(rollout).as_of(wall_ms);
-        request.accept_losses.extend_from_slice(names);
-        request.replace_commands(rollout)
+    /// The command that accepts further losses at a halt. A plan cannot change, and the repair
+    /// finds every consent that the new one needs.
+    pub fn accept_losses_command(&self) -> String {
+        let repair = format!("grayfin rollout repair {}", self.cluster);
+        match self.kind() {
+            RolloutKind::Isolation => isolate_command(&self.cluster),
+            RolloutKind::Rollback => format!("{repair} --way rollback"),
+            _ if self.is_repair() => repair,
+            RolloutKind::Upgrade | RolloutKind::Restart | RolloutKind::Turn => {
+                format!("{repair} --way finish")
+            }
+        }
     }
 }
 

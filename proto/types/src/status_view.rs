@@ -4,14 +4,12 @@
 //! colours and alarms. An enum variant that a reader does not know is read as the enum's last
 //! variant.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Code, HostId, Remedy,
+    consent::{Consent, Risk},
     health::ClusterHealth,
-    memory::is_shared_name,
     reason::Responsible,
     reason::{CheckDecision, CheckReport},
     serving::{Latency, MemoryUsage},
@@ -341,42 +339,24 @@ pub struct HostTime {
     pub ms: u64,
 }
 
-/// The options that a printed start command may add.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ConsentOption {
-    #[serde(rename = "--accept-proof")]
-    Proof,
-    #[serde(rename = "--accept-compat-risk")]
-    CompatRisk,
-    #[serde(rename = "--accept-rollback-risk")]
-    RollbackRisk,
-    #[serde(rename = "--vendor-confirmed")]
-    Vendor,
-    #[serde(rename = "--edited-files")]
-    EditedFiles,
-    #[serde(rename = "--expect-back")]
-    ExpectBack,
-    #[serde(rename = "--accept-loss")]
-    Loss,
-}
-
-/// A consent that a start lacks.
+/// A consent that a start lacks, as scripts read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingConsent {
-    pub option: ConsentOption,
+    pub option: String,
     /// `None` for a flag, and if the operator has to word it.
     pub value: Option<String>,
     /// The option takes the operator's own reason or reference.
     pub needs_reason: bool,
-    /// The objects in memory that it covers, as `NODE/KIND/NAME`.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub objects: BTreeSet<String>,
 }
 
-impl MissingConsent {
-    /// The shared table or dictionary that it gives up.
-    pub fn lost_table(&self) -> Option<&String> {
-        self.value.as_ref().filter(|it| self.option == ConsentOption::Loss && is_shared_name(it))
+impl From<&Consent> for MissingConsent {
+    fn from(consent: &Consent) -> Self {
+        let spec = consent.spec();
+        Self {
+            option: spec.option.to_owned(),
+            value: consent.value().map(str::to_owned),
+            needs_reason: spec.placeholder.is_some(),
+        }
     }
 }
 
@@ -417,6 +397,9 @@ pub struct Preflight {
     /// The consents that that command adds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_consents: Vec<MissingConsent>,
+    /// The same, with what each risks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub risks: Vec<Risk>,
     /// What that command may lose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_warning: Option<String>,

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, HostId, Remedy, RolloutId, edited_files::EditChoice, plan::PlanRequest,
-    reason::Reason, text::shell_quote,
+    ClusterId, HostId, Remedy, RolloutId, consent::Risk, edited_files::EditChoice,
+    plan::PlanRequest, reason::Reason,
 };
 
 /// What an operator wants after a failure.
@@ -111,46 +111,6 @@ impl WayKind {
             Self::Other => "other",
         }
     }
-}
-
-/// What an operator must accept before a way is taken.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "consent", content = "name")]
-pub enum Consent {
-    DiskRisk,
-    LostRows,
-    RollbackRisk,
-    Vendor,
-    CompatRisk,
-    Proof,
-    /// Of an object that lives only in memory.
-    Loss(String),
-    /// Of a check.
-    Override(String),
-}
-
-impl Consent {
-    /// The flag with which a script gives it to `rollout repair`.
-    pub fn flag(&self) -> String {
-        match self {
-            Self::DiskRisk => "--accept-disk-risk".to_owned(),
-            Self::LostRows => "--acknowledge-loss".to_owned(),
-            Self::RollbackRisk => "--accept-rollback-risk REASON".to_owned(),
-            Self::Vendor => "--vendor-confirmed REFERENCE".to_owned(),
-            Self::CompatRisk => "--accept-compat-risk REASON".to_owned(),
-            Self::Proof => "--accept-proof".to_owned(),
-            Self::Loss(name) => format!("--accept-loss {}", shell_quote(name)),
-            Self::Override(check) => format!("--override {check}=REASON"),
-        }
-    }
-}
-
-/// A consent, and what it risks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Risk {
-    #[serde(flatten)]
-    pub consent: Consent,
-    pub text: String,
 }
 
 /// One command of a way out. Its reasons are placeholders.

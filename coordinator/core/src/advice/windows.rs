@@ -32,11 +32,14 @@ pub(crate) fn hold_reason(state: &State, rollout: &Rollout) -> Option<Reason> {
 /// Returns why no host of any cluster may begin, including those of rollouts in progress.
 pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> Option<Reason> {
     if let Some(objection) = &fleet_rollout.version_failure {
-        let evidence = format!(
-            "{} speaks against {}: {}",
-            objection.cluster, fleet_rollout.target, objection.reason.evidence
-        );
         let cluster = &objection.cluster;
+        let cause = &objection.reason.evidence;
+        let spares_version = code_policy(objection.reason.code).spares_version;
+        let evidence = if spares_version {
+            format!("the rollout of {cluster} has halted: {cause}")
+        } else {
+            format!("{cluster} speaks against {}: {cause}", fleet_rollout.target)
+        };
         let member = fleet_rollout.members.get(&objection.cluster);
         let halt = state.active_rollout(cluster).and_then(|it| it.halt.reason.as_ref());
         let has_ended =
@@ -44,7 +47,7 @@ pub(crate) fn fleet_hold_reason(state: &State, fleet_rollout: &FleetRollout) -> 
 
         let needs_repair = state.has_failed_hosts(cluster)
             || halt.is_some_and(|why| code_policy(why.code).failure.is_some());
-        let remedy = if needs_repair {
+        let remedy = if needs_repair && (has_ended || !spares_version) {
             let repair = repair_command(cluster);
             format!(
                 "`grayfin fleet stop`, then `{repair}`. Only if the version is not at fault: \

@@ -1,6 +1,7 @@
 //! Building a plan: what blocks it, the order of the hosts, and what stays up meanwhile.
 
 pub mod assess;
+pub(crate) mod consents;
 mod identity;
 pub(crate) mod isolation;
 mod next_step;
@@ -69,8 +70,8 @@ pub(crate) enum Target<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
     Operator,
-    /// The ways out derive a consent from each reason, so none is merged.
-    WaysOut,
+    /// It takes a consent from each reason, so none is merged.
+    Solver,
 }
 
 /// Builds a plan, or reports what blocks it. `policy` is the cluster's configured policy; the
@@ -83,26 +84,13 @@ pub fn build(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanResponse {
-    let build_plan = |request: &PlanRequest| {
-        build_for(
-            state,
-            view,
-            (request, Target::Requested),
-            Audience::Operator,
-            policy,
-            hasher,
-            now_ms,
-        )
+    let build_plan = |request: &PlanRequest, audience| {
+        build_for(state, view, (request, Target::Requested), audience, policy, hasher, now_ms)
     };
-    let mut response = build_plan(request);
-
-    let start = next_step::start_command(state, view, request, &response, build_plan);
-    if let Some((preflight, start)) = response.preflight.as_mut().zip(start) {
-        preflight.start_command = Some(start.command);
-        preflight.missing_consents = start.consents;
-        preflight.start_warning = start.warning;
-        preflight.start_loss = start.loss;
-    }
+    let mut response = build_plan(request, Audience::Operator);
+    next_step::add_start_command(state, view, request, &mut response, |it| {
+        build_plan(it, Audience::Solver)
+    });
     response
 }
 
@@ -164,7 +152,7 @@ pub(crate) fn build_for(
     let mut findings = gates::evaluate_all(&input);
     let expect_back = match audience {
         Audience::Operator => memory::offer_consent(&input, &mut findings),
-        Audience::WaysOut => None,
+        Audience::Solver => None,
     };
     let refuse_override = |why| blocking_finding("overrides", why);
     findings.extend(overrides::invalid(request).map(refuse_override));

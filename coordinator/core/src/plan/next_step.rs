@@ -3,183 +3,152 @@
 use std::collections::BTreeSet;
 
 use grayfin_types::{
-    CheckName, Code,
-    edited_files::{EditChoice, EditPlan},
-    memory::{
-        ObjectList, describe_all_objects, is_job_name, is_shared_kind, is_shared_name,
-        row_loss_digest,
-    },
+    CheckName,
+    consent::{Consent, Risk},
+    memory::{ObjectList, describe_all_objects, is_job_name, lost_table, row_loss_digest},
     plan::{Plan, PlanRequest, PlanResponse},
-    rollback::RollbackConsent,
+    rollback::RISK,
     start_command::YOUR_REASON,
-    status_view::{ConsentOption, MissingConsent, Preflight, PreflightOutcome},
-    text::quoted,
+    status_view::{MissingConsent, Preflight, PreflightOutcome},
+    text::{join_names, pluralize, quoted},
 };
 
 use crate::{
     advice::windows::{WindowFit, clock_reason, closed_reason, first_fit, with_margin},
-    gates::{
-        self, Gate, GateInput,
-        workload::{memory, row_loss},
-    },
+    gates::{Gate, GateInput, workload::row_loss},
+    plan::consents::{self, Solution},
     state::State,
     view::View,
 };
 
-pub(super) struct StartCommand {
-    pub(super) command: String,
-    pub(super) consents: Vec<MissingConsent>,
-    /// What it may lose.
-    pub(super) warning: Option<String>,
-    /// The loss of rows that it accepts.
-    pub(super) loss: Option<String>,
+/// Whether a printed start command may give a consent. An override switches a check off, and only
+/// the operator can know that a job, or an object other than a shared table, may go.
+fn is_offered(consent: &Consent) -> bool {
+    if let Consent::Loss(name) = consent {
+        return row_loss_digest(name).is_some() || lost_table(consent).is_some();
+    }
+    !matches!(consent, Consent::Override(_))
+        && !matches!(consent, Consent::ExpectBack(name) if is_job_name(name))
 }
 
-/// Returns the start command with the missing consents added, if `build_plan` finds the request
-/// ready with them. A request with an override gets no command to paste, because that switches a
-/// check off. Nor does one that gives up more than shared tables and rows, or that names a job,
-/// which only the operator can know.
-pub(super) fn start_command(
+/// Adds the command that starts the rollout to a response, if at most such consents are missing.
+/// A request that has another kind gets no command to paste.
+pub(super) fn add_start_command(
     state: &State,
     view: &View,
+    request: &PlanRequest,
+    response: &mut PlanResponse,
+    build_plan: impl Fn(&PlanRequest) -> PlanResponse,
+) {
+    let mut given = (request.overrides.iter().map(|(check, _)| Consent::Override(check.clone())))
+        .chain(request.accept_losses.iter().cloned().map(Consent::Loss))
+        .chain(request.expect_back.iter().cloned().map(Consent::ExpectBack));
+    let has_work = response.plan.as_ref().is_some_and(|it| it.kind().controls_nodes())
+        && response
+            .preflight
+            .as_ref()
+            .is_some_and(|it| it.outcome != PreflightOutcome::NothingToDo);
+    if !has_work || request.for_fleet || !given.all(|it| is_offered(&it)) {
+        return;
+    }
+
+    let Some(solution) = solve_start(request, response, build_plan) else { return };
+    let Solution { request: completed, response: planned, mut risks } = solution;
+    let Some((preflight, plan)) = response.preflight.as_mut().zip(planned.plan) else { return };
+    for risk in &mut risks {
+        consents::name_lost_rows(state, view, &request.cluster, risk);
+        name_covered(&plan, risk);
+    }
+
+    let row_losses = completed.accept_losses.iter();
+    let mut row_losses =
+        row_losses.filter_map(|it| row_loss::find_list(state, view, &request.cluster, it));
+    preflight.start_loss = row_losses.next().as_ref().map(row_loss::explain_consent);
+    preflight.start_warning = loss_warning(&completed, &risks, preflight);
+    preflight.start_command = Some(completed.start_command() + " --watch");
+    preflight.missing_consents = risks.iter().map(|it| MissingConsent::from(&it.consent)).collect();
+    preflight.risks = risks;
+}
+
+/// Returns the request with the consents that make it ready, each once. `None` if they do not.
+fn solve_start(
     request: &PlanRequest,
     response: &PlanResponse,
     build_plan: impl Fn(&PlanRequest) -> PlanResponse,
-) -> Option<StartCommand> {
-    let has_named_loss =
-        request.accept_losses.iter().any(|it| row_loss_digest(it).is_none() && !is_shared_name(it));
-    let has_named_job = request.expect_back.iter().any(|it| is_job_name(it));
-    if !request.overrides.is_empty() || has_named_loss || has_named_job {
-        return None;
-    }
-
-    let preflight =
-        response.preflight.as_ref().filter(|it| it.outcome != PreflightOutcome::NothingToDo)?;
-    let plan =
-        response.plan.as_ref().filter(|it| it.kind().controls_nodes() && !request.for_fleet)?;
-    let reasons = gates::failures(&response.findings);
-    let lacks = |code| reasons.iter().any(|why| why.code == code);
-
-    let mut completed = with_missing_consents(request, plan, preflight, lacks)?;
-    if lacks(Code::MemoryLoss) {
-        completed = with_object_consents(state, view, completed, plan, preflight)?;
-    }
-
-    // The placeholder of the vendor's reference confirms nothing, so the trial needs another value.
-    let mut candidate = completed.clone();
-    if lacks(Code::RollbackUnconfirmed) {
-        completed.rollback.as_mut()?.vendor_reference =
-            RollbackConsent::template(true).vendor_reference;
-        candidate.rollback.as_mut()?.vendor_reference = Some(YOUR_REASON.to_owned());
-    }
-    let trial = (candidate != *request).then(|| build_plan(&candidate));
-    let trial = trial.as_ref().unwrap_or(response);
-    // What the operator is shown comes from the plan that would start, so nothing is left out.
-    let accepted = trial.plan.as_ref().filter(|_| trial.ready)?;
-    let row_loss = accepted.accepted_row_loss.as_ref();
-    let row_loss = row_loss.filter(|it| completed.accept_losses.contains(&it.row_loss_name()));
-    Some(StartCommand {
-        command: completed.start_command() + " --watch",
-        consents: added_consents(request, &candidate, accepted),
-        warning: loss_warning(request, &completed, preflight),
-        loss: row_loss.map(row_loss::explain_consent),
-    })
-}
-
-fn added_consents(
-    request: &PlanRequest,
-    completed: &PlanRequest,
-    accepted: &Plan,
-) -> Vec<MissingConsent> {
-    let consent = |option, value: Option<&str>, needs_reason| MissingConsent {
-        option,
-        value: value.map(str::to_owned),
-        needs_reason,
-        objects: BTreeSet::new(),
+) -> Option<Solution> {
+    let build_confirmed = |request: &PlanRequest| {
+        let mut request = request.clone();
+        if let Some(rollback) = &mut request.rollback {
+            // The placeholder of the vendor's reference confirms nothing.
+            rollback.vendor_reference =
+                rollback.vendor_reference.as_ref().map(|_| YOUR_REASON.to_owned());
+        }
+        build_plan(&request)
     };
-    let mut consents = Vec::new();
-    if completed.accept_proof != request.accept_proof {
-        consents.push(consent(ConsentOption::Proof, None, false));
-    }
-    if completed.accept_compat_risk != request.accept_compat_risk {
-        consents.push(consent(ConsentOption::CompatRisk, None, true));
-    }
-    if let Some((given, needed)) = request.rollback.as_ref().zip(completed.rollback.as_ref()) {
-        if needed.reason != given.reason {
-            consents.push(consent(ConsentOption::RollbackRisk, None, true));
-        }
-        if needed.vendor_reference != given.vendor_reference {
-            consents.push(consent(ConsentOption::Vendor, None, true));
-        }
-    }
+    let offer = |_: &PlanRequest, finding: &_| {
+        consents::named_risks(finding, |consent, _| is_offered(consent).then(|| consent.clone()))
+    };
+    let mut solution = if response.ready {
+        Solution { request: request.clone(), response: response.clone(), risks: Vec::new() }
+    } else {
+        consents::solve(request.clone(), YOUR_REASON, build_confirmed, offer)
+    };
 
-    if completed.edited_files != request.edited_files {
-        consents.push(consent(
-            ConsentOption::EditedFiles,
-            completed.edited_files.map(EditChoice::name),
-            false,
-        ));
+    // No check asks for these. Rows that arrive in empty tables at night would halt the rollout,
+    // unless it is a repair that inherits the consent.
+    let inherited =
+        response.plan.as_ref()?.accepted_row_loss.as_ref().map(ObjectList::row_loss_name);
+    let rows = response
+        .preflight
+        .as_ref()?
+        .accept_loss
+        .clone()
+        .filter(|it| Some(it) != inherited.as_ref());
+    let rows = rows.map(|it| Risk { consent: Consent::Loss(it), text: String::new() });
+    let rollback = request
+        .kind()
+        .is_rollback()
+        .then(|| Risk { consent: Consent::RollbackRisk, text: RISK.to_owned() });
+
+    let mut risks = std::mem::take(&mut solution.risks);
+    let mut covered = request.clone();
+    risks.extend(rollback.into_iter().chain(rows));
+    for risk in risks {
+        if !covered.has_consent(&risk.consent) {
+            covered = covered.with_consent(&risk.consent, YOUR_REASON);
+            solution.risks.push(risk);
+        }
     }
-    if completed.expect_back != request.expect_back
-        && let Some(ObjectList { digest, names }) = &accepted.expected_back
-    {
-        let expect_back = consent(ConsentOption::ExpectBack, Some(digest), false);
-        consents.push(MissingConsent { objects: names.clone(), ..expect_back });
-    }
-    for loss in completed.accept_losses.iter().filter(|it| !request.accept_losses.contains(it)) {
-        let list = accepted.accepted_row_loss.as_ref().filter(|it| it.row_loss_name() == *loss);
-        let objects = list.map_or_else(|| [loss.clone()].into(), |it| it.names.clone());
-        consents
-            .push(MissingConsent { objects, ..consent(ConsentOption::Loss, Some(loss), false) });
-    }
-    consents
+    solution.response.ready.then_some(Solution { request: covered, ..solution })
 }
 
-/// Adds the consents for the objects that no script mentions. Shared tables and dictionaries are
-/// mostly made by hand, so they are given up unless they came back last time. The others are
-/// expected back. Returns `None` if such a one is on a node that may have no startup script.
-fn with_object_consents(
-    state: &State,
-    view: &View,
-    mut request: PlanRequest,
-    plan: &Plan,
-    preflight: &Preflight,
-) -> Option<PlanRequest> {
-    let returned = memory::returned_objects(state, &plan.cluster);
-    for host in plan.hosts.iter().filter(|it| !it.already_done) {
-        let without_script = &view.facts(&host.host, &plan.cluster)?.value.nodes_without_script;
-        for object in host.memory.iter().filter(|it| memory::is_unmentioned(it)) {
-            let name = object.loss_name();
-            let is_shared = is_shared_kind(&object.kind);
-            if plan.accepted_losses.contains(&name) {
-                continue;
-            }
-            if is_shared && !returned.contains(&name) {
-                request.accept_losses.push(name);
-            } else if is_shared || !without_script.as_ref()?.contains(&object.node) {
-                request.expect_back = Vec::from_iter(preflight.expect_back.clone());
-            } else {
-                return None;
-            }
-        }
+/// Names all that a consent covers in the plan that would start. The line of a check may leave some
+/// out.
+fn name_covered(plan: &Plan, Risk { consent, text }: &mut Risk) {
+    if let (Consent::ExpectBack(_), Some(list)) = (&consent, &plan.expected_back) {
+        let count = pluralize(list.names.len(), "object");
+        let names = describe_all_objects(&list.names);
+        *text = format!(
+            "no startup script mentions {count} in memory. Unless your scripts create them, one \
+             host loses them, and the rollout halts: {names}"
+        );
+    } else if let (Consent::KeepEdits, Some(edits)) = (&consent, &plan.edits) {
+        let files = edits.hosts.values().flat_map(|it| &it.files);
+        let files = files.filter(|(_, kind)| kind.needs_choice()).map(|(path, _)| path);
+        let files = quoted(&join_names(BTreeSet::from_iter(files)));
+        text.extend([". ", &format!("The choice applies to these edited files: {files}")]);
     }
-    Some(request)
 }
 
-/// The objects that the command for `completed` may lose, beyond those that `request` names.
-fn loss_warning(
-    request: &PlanRequest,
-    completed: &PlanRequest,
-    preflight: &Preflight,
-) -> Option<String> {
+/// The objects that the command for `completed` may lose.
+fn loss_warning(completed: &PlanRequest, risks: &[Risk], preflight: &Preflight) -> Option<String> {
     let mut warnings = Vec::new();
     if !completed.expect_back.is_empty() {
         warnings
             .push("With `--expect-back`, objects that were made by hand will be lost.".to_owned());
     }
 
-    let mut tables = Vec::from_iter(completed.accept_losses.iter().filter(|it| is_shared_name(it)));
-    tables.retain(|it| !request.accept_losses.contains(it));
+    let tables = Vec::from_iter(risks.iter().filter_map(|it| lost_table(&it.consent)));
     if let Some(digest) = preflight.expect_back.as_ref().filter(|_| !tables.is_empty()) {
         let names = describe_all_objects(tables);
         warnings.push(format!(
@@ -189,38 +158,6 @@ fn loss_warning(
         ));
     }
     (!warnings.is_empty()).then(|| warnings.join(" "))
-}
-
-/// Returns `request` with the consent for each code that it `lacks`, except for objects and the
-/// vendor's confirmation. Returns `None` if one of them is not safe to suggest.
-fn with_missing_consents(
-    request: &PlanRequest,
-    plan: &Plan,
-    preflight: &Preflight,
-    lacks: impl Fn(Code) -> bool,
-) -> Option<PlanRequest> {
-    let mut completed = request.clone();
-    completed.accept_proof |= lacks(Code::ProofNew);
-    if lacks(Code::CompatRisk) {
-        completed.accept_compat_risk = Some(YOUR_REASON.to_owned());
-    }
-    // Also while the tables are empty: rows that arrive at night would halt the rollout. A repair
-    // that inherits the consent needs none.
-    let inherited = plan.accepted_row_loss.as_ref().map(ObjectList::row_loss_name);
-    if let Some(loss) = preflight.accept_loss.clone().filter(|it| Some(it) != inherited.as_ref()) {
-        completed = completed.with_row_loss(loss);
-    }
-    if lacks(Code::FilesEdited) {
-        // Never `replace`: a repair would inherit that for files that nobody has seen.
-        // Without the old package, `keep` would be a guess.
-        let is_known = |edits: &&EditPlan| edits.hosts.values().all(|it| it.base.is_some());
-        plan.edits.as_ref().filter(is_known).filter(|it| !it.has_risky_conflicts())?;
-        completed.edited_files = Some(EditChoice::Keep);
-    }
-    if let Some(consent) = completed.rollback.as_mut().filter(|it| it.reason.is_empty()) {
-        YOUR_REASON.clone_into(&mut consent.reason);
-    }
-    Some(completed)
 }
 
 /// Says when the first host may stop, by `--not-before`, windows and freezes. `None` if at once.

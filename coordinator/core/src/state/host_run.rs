@@ -350,9 +350,11 @@ impl HostRun {
             }
             SequenceState::Refused { .. } | SequenceState::Undone { .. } => {
                 self.phase = HostPhase::Failed;
-                // `quiesce` may have stopped nodes without finishing. What a later one finds absent
-                // may have been lost then.
-                if self.disturbed {
+                // `quiesce` may have stopped nodes, and then lacked its second permit. What the next
+                // lock finds absent may have been lost then. Within one lock the host agent knows.
+                let lacked_permit =
+                    matches!(state, SequenceState::Undone { code: Code::NoPermit, .. });
+                if self.disturbed && (lacked_permit || self.retry_when_up) {
                     self.gone_before_stop.get_or_insert_default();
                 }
                 let requeue =
@@ -674,6 +676,13 @@ impl HostRun {
         } else if step == Step::Join {
             self.missing_objects = names.difference(&self.lost_in_undo).cloned().collect();
         }
+    }
+
+    /// Whether a step has found it absent, at any time.
+    pub(crate) fn has_lacked(&self, name: &str) -> bool {
+        self.was_gone_before_stop(name)
+            || self.lost_in_undo.contains(name)
+            || self.missing_objects.contains(name)
     }
 
     pub(crate) fn was_gone_before_stop(&self, name: &str) -> bool {

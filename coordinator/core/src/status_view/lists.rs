@@ -538,6 +538,7 @@ pub fn preflight_summary(response: &PlanResponse) -> Preflight {
         first_stop: None,
         start_command: None,
         missing_consents: Vec::new(),
+        risks: Vec::new(),
         start_warning: None,
         scan_running_ms: None,
     }
@@ -667,7 +668,7 @@ fn who_clears(code: Code, result: CheckResult) -> Responsible {
 }
 
 /// Writes every reason of a check, with nothing left out. Equal evidence stands once.
-fn list_reasons(reasons: &[Reason]) -> String {
+pub(crate) fn list_reasons(reasons: &[Reason]) -> String {
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
     for reason in reasons {
         match groups.iter_mut().find(|(evidence, _)| *evidence == reason.evidence) {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use grayfin_types::{
     CheckName, Code, DdbVersion, HostId,
     assessment::compatibility::is_same_release,
+    consent::{Consent, Risk},
     host::{MemoryObject, ProcessState},
     host_sequence::SequenceState,
     memory::describe_all_objects,
@@ -14,7 +15,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     start_command::split_override,
     text::{join_names, pluralize},
-    ways_out::{Consent, Goal, Risk, WayKind, WayOut, WayStep, repair_command},
+    ways_out::{Goal, WayKind, WayOut, WayStep, repair_command},
 };
 
 use crate::{
@@ -34,6 +35,7 @@ use crate::{
     state::{Failure, HostRun, Rollout, code_policy::code_policy, describe_entries},
     ways_out::{
         abort::{Ending, abort_blocker},
+        judge::repeated_risk,
         situation::Situation,
         stalled::RECOVERY,
     },
@@ -67,17 +69,13 @@ pub fn workload_overrides(way: &WayOut) -> BTreeSet<String> {
         .collect()
 }
 
-/// The consents that a repeated request has. Whoever repeats it gives them anew.
+/// The consents that a repeated request has.
 fn repeated_consents(request: &PlanRequest) -> Vec<Risk> {
     let overrides = request.overrides.iter().map(|(name, _)| split_override(name).0.to_string());
     let consents = (overrides.map(Consent::Override))
         .chain(request.accept_losses.iter().cloned().map(Consent::Loss))
         .chain(request.accept_compat_risk.iter().map(|_| Consent::CompatRisk));
-    let risk = |consent: Consent| Risk {
-        text: format!("it repeats `{}` of the earlier rollout", consent.flag()),
-        consent,
-    };
-    consents.map(risk).collect()
+    consents.map(repeated_risk).collect()
 }
 
 impl Situation<'_> {
@@ -249,7 +247,10 @@ impl Situation<'_> {
 
         let title = self.retry_title(rollout);
         let step = WayStep::Continue { rollout: rollout.id.clone(), is_retry };
-        let notes = vec![RETRY_KEEPS_LIMITS.to_owned()];
+        let mut notes = vec![RETRY_KEEPS_LIMITS.to_owned()];
+        // The host agent also gives up what the plan does not list, such as a batch job.
+        let halt = rollout.halt.reason.iter().filter(|_| rollout.host_lacking_objects().is_some());
+        notes.extend(halt.map(|why| why.evidence.clone()));
         Some(WayOut { notes, ..WayOut::new(WayKind::Retry, title, vec![step]) })
     }
 

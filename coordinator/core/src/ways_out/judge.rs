@@ -2,25 +2,30 @@
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion,
-    memory::{SHORT_JOBS, row_loss_digest},
-    plan::{PlanRequest, PlanResponse, Policy, REPAIR_WINDOW, undo_loss_name},
+    consent::{Consent, Risk},
+    host::MemoryObject,
+    memory::{SHORT_JOBS, is_shared_kind},
+    plan::{PlanRequest, PlanResponse, Policy, REPAIR_WINDOW},
     reason::{CheckDecision, CheckReport, Reason, Responsible},
-    rollback::{RISK, RollbackConsent},
+    rollback::RISK,
     start_command::split_override,
-    ways_out::{Consent, Risk, WayKind, WayOut, WayStep, WaysRequest},
+    ways_out::{WayKind, WayOut, WayStep, WaysRequest},
 };
 
 use crate::{
     advice::data_loss,
     gates::{self, Gate, GateInput, GatePhase},
-    plan::{self, Audience, Target},
+    plan::{
+        self, Audience, Target,
+        consents::{self, Solution},
+    },
     state::{Rollout, State},
     view::View,
     ways_out::abort::Ending,
 };
 
-/// One consent can uncover the need for another, as that for down nodes does for their memory.
-const ROUNDS_MAX: usize = 4;
+/// The operator's reason replaces it.
+const REASON: &str = "REASON";
 
 /// Faults of the request itself, which no abort mends.
 const OF_REQUEST: [Code; 5] = [
@@ -80,7 +85,7 @@ impl Judge<'_> {
         target: Target<'_>,
     ) -> WayOut {
         let request = self.with_operator_options(request);
-        let (request, response, mut risks) = self.plan_with_consents(request, target);
+        let Solution { request, response, mut risks } = self.plan_with_consents(request, target);
         let PlanResponse { plan, mut findings, .. } = response;
 
         let mut steps = Vec::new();
@@ -121,45 +126,45 @@ impl Judge<'_> {
         request
     }
 
-    /// Returns `request` with the consents that it needs, its plan, and the consents' risks.
-    fn plan_with_consents(
-        &self,
-        mut request: PlanRequest,
-        target: Target<'_>,
-    ) -> (PlanRequest, PlanResponse, Vec<Risk>) {
-        let mut risks = Vec::from_iter(self.short_jobs_risk(&request));
-        for risk in &risks {
-            request = with_consent(request, &risk.consent);
+    fn plan_with_consents(&self, mut request: PlanRequest, target: Target<'_>) -> Solution {
+        let mut unasked = self.repeated_table_risks(&request);
+        unasked.extend(self.short_jobs_risk(&request));
+        for risk in &unasked {
+            request = request.with_consent(&risk.consent, REASON);
         }
+        let build_plan = |request: &_| self.plan(request, target);
+        let offer = |request: &_, finding: &_| self.offer(request, finding);
+        let mut solution = consents::solve(request, REASON, build_plan, offer);
+        solution.risks.splice(..0, unasked);
 
-        // One consent can uncover the need for another, so plan again until none is missing.
-        let mut response = self.plan(&request, target);
-        for _ in 0..ROUNDS_MAX {
-            let needed: Vec<Risk> = response
-                .findings
-                .iter()
-                .flat_map(|it| self.needed_consents(&request, it))
-                .collect();
-            if needed.is_empty() {
-                break;
-            }
-            for risk in &needed {
-                request = with_consent(request, &risk.consent);
-            }
-            risks.extend(needed);
-            response = self.plan(&request, target);
-        }
-
-        if request.kind().is_rollback() {
-            let note = response
-                .findings
-                .iter()
-                .filter(|it| it.gate == Gate::Rollback)
-                .find_map(|it| it.note.clone());
+        if solution.request.kind().is_rollback() {
+            let findings = solution.response.findings.iter();
+            let note =
+                findings.filter(|it| it.gate == Gate::Rollback).find_map(|it| it.note.clone());
             let texts = [RISK.to_owned()].into_iter().chain(note);
-            risks.splice(..0, texts.map(|text| Risk { consent: Consent::RollbackRisk, text }));
+            solution
+                .risks
+                .splice(..0, texts.map(|text| Risk { consent: Consent::RollbackRisk, text }));
         }
-        (request, response, risks)
+        solution
+    }
+
+    /// A repeated digest also covers the shared tables that the last rollout gave up by name. Without
+    /// those names it would expect them back.
+    fn repeated_table_risks(&self, request: &PlanRequest) -> Vec<Risk> {
+        let Some(last) = self.last.filter(|_| !request.expect_back.is_empty()) else {
+            return Vec::new();
+        };
+        let named = Vec::from_iter(request.restart.iter().flatten().chain(&request.repair));
+        let hosts = self.state.hosts_of(&request.cluster).map(|it| &it.host);
+        let hosts = hosts.filter(|host| named.is_empty() || named.contains(host));
+        let facts = hosts.filter_map(|host| self.view.facts(host, &request.cluster));
+        let tables =
+            facts.flat_map(|it| it.value.known_memory()).filter(|it| is_shared_kind(&it.kind));
+
+        let names = tables.map(MemoryObject::loss_name);
+        let consents = names.filter(|it| last.plan.accepted_losses.contains(it)).map(Consent::Loss);
+        consents.filter(|it| !request.has_consent(it)).map(repeated_risk).collect()
     }
 
     /// No check sees that jobs overlap: only the halt shows it.
@@ -231,7 +236,7 @@ impl Judge<'_> {
             self.state,
             self.view,
             (request, target),
-            Audience::WaysOut,
+            Audience::Solver,
             &policy,
             &|_| String::new(),
             self.now_ms,
@@ -318,22 +323,29 @@ impl Judge<'_> {
         })
     }
 
-    /// The consents with which a finding would pass. Most overrides are offered only if the last
-    /// rollout needed them too.
-    fn needed_consents(&self, request: &PlanRequest, finding: &CheckReport) -> Vec<Risk> {
-        let (Some(gate), Some(first)) =
-            (Gate::from_check(&finding.gate), finding.decision.reasons().first())
-        else {
+    /// What a repair offers for a check that does not pass. Most overrides are offered only if the
+    /// last rollout needed them too.
+    fn offer(&self, request: &PlanRequest, finding: &CheckReport) -> Vec<Risk> {
+        let reasons = finding.decision.reasons();
+        let (Some(gate), Some(first)) = (Gate::from_check(&finding.gate), reasons.first()) else {
             return Vec::new();
         };
 
-        let reasons = finding.decision.reasons().iter();
+        // Objects come first: to give one up covers its rows too.
+        let has_objects = reasons.iter().any(|why| why.code == Code::MemoryLoss);
+        let named = consents::named_risks(finding, |consent, why| {
+            if why.code == Code::MemoryLoss {
+                // A repair has no `--expect-back`: it only inherits one.
+                return Some(Consent::Loss(why.subject.clone()));
+            }
+            (!has_objects && *consent != Consent::KeepEdits).then(|| consent.clone())
+        });
+
         let override_of = |check: &str| Consent::Override(check.to_owned());
         let is_blocked = matches!(finding.decision, CheckDecision::Block { .. });
         let was_overridden = self.last.is_some_and(|it| it.plan.is_overridden(gate));
-
-        let mut needed = if gates::is_passing(finding) {
-            Vec::new()
+        if !named.is_empty() {
+            named
         } else if gate == Gate::Window && self.state.has_failed_hosts(&request.cluster) {
             let text = gates::request::window::describe_consent(
                 self.view,
@@ -341,20 +353,9 @@ impl Judge<'_> {
                 self.failed_hosts(),
             );
             vec![Risk { consent: override_of(REPAIR_WINDOW), text }]
-        } else if gate == Gate::RecoveryWait && request.kind().is_isolation() {
-            // Clients suffer meanwhile, so space that cannot be read is a risk too, and no wait.
-            let doubts = reasons.filter(|why| why.code != Code::FactStale);
-            doubts.map(|why| risk_of(Consent::DiskRisk, why)).collect()
-        } else if gate == Gate::MemoryLoss && is_blocked {
-            // Objects come first: to give one up covers its rows too.
-            let has_objects = reasons.clone().any(|why| why.code == Code::MemoryLoss);
-            let code = if has_objects { Code::MemoryLoss } else { Code::RowsInMemory };
-            let lost = reasons.filter(|why| why.code == code);
-            lost.map(|why| risk_of(Consent::Loss(why.subject.clone()), why)).collect()
-        } else if gate == Gate::SameSoftware && request.kind().replaces_software() {
-            reasons.filter_map(lost_undo_risk).collect()
-        } else if let Some(consent) = consent_for(first.code) {
-            vec![risk_of(consent, first)]
+        } else if gate == Gate::NodesUp && reasons.iter().all(|why| self.is_on_isolated_host(why)) {
+            // Starting its DolphinDB agent for it would start the isolated nodes too.
+            reasons.iter().map(|why| risk_of(override_of(gate.name()), why)).collect()
         } else if gate == Gate::ReplicaElsewhere && self.is_last_copy_stopped(request) && is_blocked
         {
             vec![risk_of(override_of(Gate::NodesUp.name()), first)]
@@ -362,14 +363,17 @@ impl Judge<'_> {
             && gate.is_overridable()
             && (was_overridden || gate == Gate::FailedVersion)
         {
-            reasons.map(|why| risk_of(override_of(gate.name()), why)).collect()
+            reasons.iter().map(|why| risk_of(override_of(gate.name()), why)).collect()
         } else {
             Vec::new()
-        };
+        }
+    }
 
-        // Drop the consents that the request has already.
-        needed.retain(|it| with_consent(request.clone(), &it.consent) != *request);
-        needed
+    fn is_on_isolated_host(&self, why: &Reason) -> bool {
+        let isolations = self.state.isolations(&self.request.cluster);
+        let mut nodes =
+            isolations.filter_map(|(host, plan)| plan.host(host)).flat_map(|it| &it.nodes);
+        why.code == Code::NodeDown && nodes.any(|node| why.is_about(&node.alias))
     }
 
     fn failed_hosts(&self) -> impl Iterator<Item = &grayfin_types::HostId> {
@@ -398,57 +402,9 @@ fn risk_of(consent: Consent, why: &Reason) -> Risk {
     Risk { consent, text: format!("{}: {}", why.subject, why.evidence) }
 }
 
-/// The risk of an upgrade without an undo, if `why` says that a host's executable was replaced.
-fn lost_undo_risk(why: &Reason) -> Option<Risk> {
-    if why.code != Code::ExecutableReplaced {
-        return None;
-    }
-    let loss = undo_loss_name(&why.subject.parse().ok()?);
-    Some(risk_of(Consent::Loss(loss), why))
-}
-
-/// The consent that answers `code`, whichever check has found it.
-fn consent_for(code: Code) -> Option<Consent> {
-    if code == Code::RollbackUnconfirmed {
-        Some(Consent::Vendor)
-    } else if code == Code::CompatRisk {
-        Some(Consent::CompatRisk)
-    } else if code == Code::ProofNew {
-        Some(Consent::Proof)
-    } else {
-        None
-    }
-}
-
-/// Adds a consent to a request, with a placeholder for its reason.
-fn with_consent(mut request: PlanRequest, consent: &Consent) -> PlanRequest {
-    let is_overridden = |check: &str| {
-        let mut overrides = request.overrides.iter().map(|(name, _)| split_override(name));
-        overrides.any(|(overridden, _)| overridden.as_str() == check)
-    };
-    match consent {
-        Consent::Override(check) if !is_overridden(check) => {
-            return request.with_override(check);
-        }
-        Consent::Loss(name) if !request.accept_losses.contains(name) => {
-            if row_loss_digest(name).is_some() {
-                return request.with_row_loss(name.clone());
-            }
-            request.accept_losses.push(name.clone());
-        }
-        Consent::DiskRisk if !is_overridden(Gate::RecoveryWait.name()) => {
-            return request.with_override(Gate::RecoveryWait.name());
-        }
-        Consent::Vendor => request.rollback = Some(RollbackConsent::template(true)),
-        Consent::CompatRisk => request.accept_compat_risk = Some("REASON".to_owned()),
-        Consent::Proof => request.accept_proof = true,
-        Consent::Override(_)
-        | Consent::Loss(_)
-        | Consent::DiskRisk
-        | Consent::LostRows
-        | Consent::RollbackRisk => {}
-    }
-    request
+/// Whoever repeats a consent gives it anew.
+pub(super) fn repeated_risk(consent: Consent) -> Risk {
+    Risk { text: format!("it repeats `{}` of the earlier rollout", consent.flag()), consent }
 }
 
 /// The rollouts whose lost rows keep any other from starting.

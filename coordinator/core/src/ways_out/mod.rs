@@ -18,11 +18,12 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId,
+    consent::Consent,
     memory::row_loss_digest,
     plan::{NODES_UP, PlanRequest},
     rollout::RolloutState,
     ways_out::WayStep,
-    ways_out::{Consent, Goal, Outcome, Risk, WayKind, WayOut, WaysOut, WaysRequest},
+    ways_out::{Goal, Outcome, WayKind, WayOut, WaysOut, WaysRequest},
 };
 
 pub use self::goals::workload_overrides;
@@ -32,7 +33,6 @@ pub use self::screens::{
 use self::{abort::Ending, judge::Judge, situation::Situation};
 use crate::{
     advice::remaining::rollouts_of,
-    gates::workload::row_loss,
     plan,
     state::{Rollout, State},
     status_view::impact,
@@ -106,20 +106,11 @@ pub fn find(state: &State, view: &View, request: &WaysRequest, now_ms: u64) -> O
         ways_out.notes = situation.clearing_notes(&ways_out);
         ways_out.notes.extend(situation.limits_note());
         refuse_invalid_overrides(request, &mut ways_out.ways);
-        name_lost_rows(state, view, &mut ways_out);
-    }
-    Some(ways_out)
-}
-
-/// A digest covers empty objects too, which no check names.
-fn name_lost_rows(state: &State, view: &View, ways_out: &mut WaysOut) {
-    for Risk { consent, text } in ways_out.ways.iter_mut().flat_map(|way| &mut way.risks) {
-        if let Consent::Loss(loss) = consent
-            && let Some(list) = row_loss::find_list(state, view, &ways_out.cluster, loss)
-        {
-            text.extend([". ", &row_loss::explain_consent(&list)]);
+        for risk in ways_out.ways.iter_mut().flat_map(|way| &mut way.risks) {
+            plan::consents::name_lost_rows(state, view, cluster, risk);
         }
     }
+    Some(ways_out)
 }
 
 /// Adds the ways to each goal, best goal first, and recommends that goal if it is safe.
@@ -182,30 +173,18 @@ fn risks_data(situation: &Situation<'_>, way: &WayOut) -> bool {
             situation.host_failures().filter_map(|it| situation.state.rollouts.get(&it.rollout));
         way.kind == WayKind::Fix && failed.any(|it| had_consent(&it.plan.to_request(), consent))
     };
-    way.risks.iter().filter(|risk| !is_accepted(&risk.consent)).any(|risk| match &risk.consent {
-        Consent::RollbackRisk | Consent::Vendor | Consent::CompatRisk | Consent::Loss(_) => true,
-        // The host may have the only copy of a chunk.
-        Consent::Override(check) => check == NODES_UP,
-        Consent::DiskRisk | Consent::LostRows | Consent::Proof => false,
-    })
+    // Despite `nodes-up`, the host may have the only copy of a chunk.
+    let mut consents = way.risks.iter().map(|it| &it.consent).filter(|it| !is_accepted(it));
+    consents.any(|it| it.spec().risks_data || *it == Consent::Override(NODES_UP.to_owned()))
 }
 
 /// Whether a request has accepted a risk of this kind to compatibility or to what is in memory.
 fn had_consent(request: &PlanRequest, consent: &Consent) -> bool {
-    let is_about_rows = |name: &str| row_loss_digest(name).is_some();
-    match consent {
-        Consent::CompatRisk => request.accept_compat_risk.is_some(),
-        Consent::Loss(name) => request
-            .accept_losses
-            .iter()
-            .any(|it| it == name || is_about_rows(it) && is_about_rows(name)),
-        Consent::DiskRisk
-        | Consent::LostRows
-        | Consent::RollbackRisk
-        | Consent::Vendor
-        | Consent::Proof
-        | Consent::Override(_) => false,
+    let is_about_rows = |name: &String| row_loss_digest(name).is_some();
+    if matches!(consent, Consent::Loss(name) if is_about_rows(name)) {
+        return request.accept_losses.iter().any(is_about_rows);
     }
+    matches!(consent, Consent::CompatRisk | Consent::Loss(_)) && request.has_consent(consent)
 }
 
 fn last_rollout<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {

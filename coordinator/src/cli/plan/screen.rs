@@ -2,15 +2,15 @@
 
 use grayfin_language::translate;
 use grayfin_types::{
-    CheckName, Code, NodeAlias, RolloutKind,
+    CheckName, NodeAlias, RolloutKind,
     assessment::compatibility::describe_compatibility,
     host::{BackupClass, BackupPart, MemoryObject},
-    memory::{UNGROUPED_MAX, describe_all_objects, describe_objects},
+    memory::{UNGROUPED_MAX, describe_objects},
     plan::{
         CanarySpec, HostPlan, Plan, PlanResponse, RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
     reason::Observed,
-    status_view::{Check, CheckResult, ConsentOption, MissingConsent, Preflight, PreflightOutcome},
+    status_view::{Check, CheckResult, Preflight, PreflightOutcome},
     text::{format_bytes, format_duration, format_estimate, pluralize, quoted},
 };
 
@@ -90,7 +90,7 @@ pub(super) fn draw_plan_response(response: &PlanResponse, verbose: bool, width: 
     complete(draw_with_detail(response, PlanDetail::Brief, width))
 }
 
-/// Draws a plan that lacks only consents, with what each of them accepts.
+/// Draws a plan that lacks only consents, above their question.
 pub(super) fn draw_for_consent(plan: &Plan, response: &PlanResponse, width: usize) -> Text {
     let mut preflight = status_view::preflight_result(response);
     let mut out = Text::default();
@@ -104,55 +104,13 @@ pub(super) fn draw_for_consent(plan: &Plan, response: &PlanResponse, width: usiz
     list_settings(plan, &preflight, PlanDetail::Brief, &mut line);
     line("fallback", plan.fallback());
 
-    let (risks, mut others): (Vec<Check>, Vec<Check>) =
-        preflight.checks.iter().cloned().partition(|it| it.result == CheckResult::Block);
-    others.retain(|it| it.result != CheckResult::Pass);
-    status_view::draw_open_checks(&mut out, &others, width);
+    // The risks of the question stand for the checks that block.
+    let mut open_checks = preflight.checks.clone();
+    open_checks.retain(|it| !matches!(it.result, CheckResult::Pass | CheckResult::Block));
+    status_view::draw_open_checks(&mut out, &open_checks, width);
     append_assessment(&mut out, response, width);
-
     out.blank_line();
-    for risk in describe_risks(&risks, response, &preflight) {
-        out.paragraph(Tone::Wait, "risk: ", &risk, width);
-    }
     out
-}
-
-/// The line of a check may leave objects out. So those are named by the consents that cover them.
-fn describe_risks(
-    blocked: &[Check],
-    response: &PlanResponse,
-    preflight: &Preflight,
-) -> Vec<String> {
-    let checks = blocked.iter().filter(|it| it.name != CheckName::MemoryLoss.as_str());
-    let mut risks = Vec::from_iter(checks.map(|check| match check.code {
-        Some(code) => format!("{} ({code})", check.detail),
-        None => check.detail.clone(),
-    }));
-
-    let consents = &preflight.missing_consents;
-    let expected = consents.iter().find(|it| it.option == ConsentOption::ExpectBack);
-    if let Some(MissingConsent { objects, .. }) = expected {
-        let count = pluralize(objects.len(), "object");
-        let names = describe_all_objects(objects);
-        risks.push(format!(
-            "no startup script mentions {count} in memory. Unless your scripts create them, one \
-             host loses them, and the rollout halts: {names}"
-        ));
-    }
-    let tables = Vec::from_iter(consents.iter().filter_map(MissingConsent::lost_table));
-    if !tables.is_empty() {
-        let names = describe_all_objects(tables);
-        risks.push(format!(
-            "no startup script mentions these shared tables and dictionaries. They are lost, \
-             unless your scripts create them: {names}"
-        ));
-    }
-
-    let reasons = response.findings.iter().flat_map(|it| it.decision.reasons());
-    let rows = reasons.filter(|why| why.code == Code::RowsInMemory);
-    risks.extend(rows.map(|why| format!("{} ({})", why.evidence, why.code)));
-    risks.extend(preflight.start_loss.clone());
-    risks
 }
 
 /// Draws what a rollout would do.

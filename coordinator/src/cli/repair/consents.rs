@@ -2,20 +2,19 @@
 //! reason.
 
 use clap::Args;
-use grayfin_language::translate;
 use grayfin_types::{
     ClusterId,
+    consent::{Consent, Risk},
     edited_files::EditChoice,
     plan::PlanRequest,
     start_command::split_override,
     text::join_names,
-    ways_out::{Consent, Risk, WayKind, WayOut, WayStep},
+    ways_out::{WayKind, WayOut, WayStep},
 };
 
 use crate::cli::{
+    consents::{self, Question, ensure_cluster_named},
     output::{Error, Output, Override},
-    placeholders,
-    plan::ensure_cluster_named,
     text::{Text, Tone},
 };
 
@@ -114,13 +113,17 @@ impl ConsentArgs {
             |text: &Option<String>| text.as_ref().is_some_and(|it| !it.trim().is_empty());
         match consent {
             Consent::DiskRisk => self.accept_disk_risk,
-            Consent::LostRows => self.acknowledge_loss,
+            Consent::LostRows | Consent::UnverifiedRows => self.acknowledge_loss,
             Consent::RollbackRisk => is_given(&self.accept_rollback_risk),
             Consent::Vendor => is_given(&self.vendor_confirmed),
             Consent::CompatRisk => is_given(&self.accept_compat_risk),
             Consent::Proof => self.accept_proof,
             Consent::Loss(name) => self.accept_loss.contains(name),
             Consent::Override(check) => self.overrides.iter().any(|it| it.gate == *check),
+            Consent::KeepEdits | Consent::ReplaceEdits => self.edited_files.is_some(),
+            Consent::Kill => self.allow_kill,
+            // No way out offers these.
+            Consent::ExpectBack(_) | Consent::FailedHost | Consent::Vouch(_) => false,
         }
     }
 }
@@ -185,7 +188,8 @@ impl<'a> Consents<'a> {
         if self.accepted.is_none() {
             self.check_unused_flags(way)?;
         }
-        let has_new_note = way.notes.iter().any(|it| !self.printed_notes.contains(it));
+        let has_new_note =
+            way.notes.iter().chain(&way.edits_note).any(|it| !self.printed_notes.contains(it));
         if has_new_note {
             // Earlier consent does not cover what the note says.
             self.withdraw();
@@ -221,37 +225,25 @@ impl<'a> Consents<'a> {
     }
 
     fn ask(&mut self, cluster: &ClusterId, way: &WayOut, risks: &[&Risk]) -> Result<(), Error> {
-        let mut text = Text::default();
-        let width = self.output.width();
-        text.paragraph(Tone::Title, "", &way.title, width);
-        for risk in risks {
-            text.paragraph(Tone::Wait, "risk: ", &risk.text, width);
-        }
-        let question = if risks.is_empty() {
-            "Type a reason to continue, or nothing to stop:"
-        } else {
-            "Type a reason to accept these risks, or nothing to stop:"
+        let mut screen = Text::default();
+        screen.blank_line();
+        screen.paragraph(Tone::Title, "", &way.title, self.output.width());
+        let question = Question {
+            screen,
+            risks: &Vec::from_iter(risks.iter().copied().cloned()),
+            confirmation: None,
+            expect_tables: None,
+            vendor_reference: self.vendor_reference.clone(),
         };
-        self.reason = self.ask_for(&format!("\n{}", text.render(false)), question)?;
+        let answers = consents::ask(question, self.output)?;
+        let answers = answers.ok_or_else(|| Error::unconfirmed("nothing was started"))?;
+        self.reason = answers.reason;
+        self.vendor_reference = answers.vendor_reference;
 
-        let needs = |consent| risks.iter().any(|it| it.consent == consent);
-        if needs(Consent::Vendor) && self.vendor_reference.is_none() {
-            let question =
-                "Type the ticket or mail in which the vendor confirms this, or nothing to stop:";
-            self.vendor_reference = Some(self.ask_for("", question)?);
-        }
-        if needs(Consent::RollbackRisk) && self.args.confirm.is_none() {
-            ensure_cluster_named(
-                &self.ask_for("", &format!("Type `{cluster}` to accept this risk:"))?,
-                cluster,
-            )?;
+        if answers.consents.contains(&Consent::RollbackRisk) && self.args.confirm.is_none() {
+            consents::confirm_cluster(cluster, self.output)?;
         }
         Ok(())
-    }
-
-    fn ask_for(&self, preface: &str, question: &str) -> Result<String, Error> {
-        let answer = placeholders::ask(self.output, preface, &translate(question))?;
-        answer.ok_or_else(|| Error::unconfirmed("nothing was started"))
     }
 
     /// Checks that flags give all the consent that the way needs. The error lists the missing ones.

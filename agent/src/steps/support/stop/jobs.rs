@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, time::Duration};
 use grayfin_types::{
     Code, NodeAlias,
     host::MemoryObject,
-    memory::SHORT_JOBS,
     plan::JOB_WAITS_MAX,
     step::Step,
     text::{format_duration, millis},
@@ -16,7 +15,7 @@ use crate::{
     steps::support::{
         host::HostSteps,
         stop::memory::{
-            RunningJob, accept_commands, describe, format_names, is_before_first_stop,
+            RunningJob, accept_command, describe, format_names, is_before_first_stop,
             is_memory_overridden, job_label, job_wait_limit, record_before_stop, running_jobs,
             undisturbed_nodes,
         },
@@ -132,7 +131,7 @@ fn total_limit(ctx: &Context) -> Duration {
 fn overdue_error(ctx: &Context, jobs: &[MemoryObject], limit: Duration) -> StepError {
     let waited = format_duration(millis(limit));
     let rollout = &ctx.input().rollout;
-    let commands = accept_commands(ctx, jobs);
+    let commands = accept_command(ctx);
     let jobs = describe(jobs);
     let text = format!(
         "these batch jobs still run after {waited}, so their node was not stopped: {jobs}. When \
@@ -144,8 +143,7 @@ fn overdue_error(ctx: &Context, jobs: &[MemoryObject], limit: Duration) -> StepE
 fn overlap_error(ctx: &Context, jobs: &[RunningJob], limit: Duration) -> StepError {
     let waited = format_duration(millis(limit));
     let rollout = &ctx.input().rollout;
-    let wall_ms = grayfin_proto::util::clock::wall_ms();
-    let commands = ctx.plan().accept_loss_commands(rollout, &[SHORT_JOBS.to_owned()], wall_ms);
+    let commands = accept_command(ctx);
     let jobs = describe(&Vec::from_iter(jobs.iter().map(|it| it.object.clone())));
     let text = format!(
         "batch jobs have followed each other for {waited}, so their node was not stopped; now \

@@ -13,7 +13,6 @@ use grayfin_types::{
     host::{MemoryInventory, MemoryObject, ProcessIdentity},
     ids::NodeRole,
     memory::{describe_row_loss, is_row_loss_accepted},
-    start_command::isolate_command,
     step::Step,
     vouch::VouchedFact,
 };
@@ -110,12 +109,7 @@ fn ensure_row_loss_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<(
 
     // The digest is of all hosts, so only the coordinator can print the new start.
     let loss = describe_row_loss(&at_risk);
-    let cluster = &plan.cluster;
-    let command = if plan.kind().is_isolation() {
-        isolate_command(cluster)
-    } else {
-        format!("grayfin rollout repair {cluster} --way finish")
-    };
+    let command = plan.accept_losses_command();
     let text = format!(
         "the stop was refused, because {loss}. Persist them, or accept the loss with `{command}`"
     );
@@ -344,7 +338,7 @@ fn ensure_objects_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<()
         return Ok(());
     }
     let names = describe(&others);
-    let commands = accept_commands(ctx, &others);
+    let commands = accept_command(ctx);
     let text = format!(
         "a restart would lose what is only in memory, so the stop was refused: {names}. Have \
          startup.dos create it, or remove it, then `grayfin rollout retry {}`. To accept the \
@@ -354,14 +348,8 @@ fn ensure_objects_accepted(ctx: &Context, objects: &[MemoryObject]) -> Result<()
     Err(StepError::new(Code::MemoryLoss, text))
 }
 
-/// Names the objects that the message shows. The new rollout's checks list any others.
-pub(in crate::steps) fn accept_commands(ctx: &Context, objects: &[MemoryObject]) -> String {
-    let names: Vec<String> = objects.iter().take(SHOWN_MAX).map(MemoryObject::loss_name).collect();
-    ctx.plan().accept_loss_commands(
-        &ctx.input().rollout,
-        &names,
-        grayfin_proto::util::clock::wall_ms(),
-    )
+pub(in crate::steps) fn accept_command(ctx: &Context) -> String {
+    format!("`{}`", ctx.plan().accept_losses_command())
 }
 
 /// Adds a batch job's user to its name.

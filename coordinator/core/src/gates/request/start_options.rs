@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     CanaryState, Code, HostId, NodeAlias, Remedy, VolumePurpose,
+    consent::Consent,
     host::NodeFacts,
     host::VolumeFacts,
     ids::NodeRole,
@@ -120,6 +121,15 @@ pub(in crate::gates) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
             Ok(findings)
         }
         RecoveryPolicy::Allow if isolates_no_data_node(input) => Ok(Findings::default()),
+        RecoveryPolicy::Allow if input.kind.is_isolation() => {
+            // Clients suffer meanwhile, so space that cannot be read can be risked too.
+            let accept = |why: Reason| {
+                if why.code == Code::FactStale { why } else { why.with_consent(Consent::DiskRisk) }
+            };
+            let mut findings = check_recovery_space(input).map_err(accept)?;
+            findings.blocks = findings.blocks.into_iter().map(accept).collect();
+            Ok(findings)
+        }
         RecoveryPolicy::Allow => check_recovery_space(input),
         RecoveryPolicy::Refuse => check_predicted_downtime(input),
     }

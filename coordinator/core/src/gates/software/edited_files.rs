@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     Code, HostId, VolumePurpose,
     caveats::ReplacedEdits,
+    consent::Consent,
     edited_files::{CPP_RUNTIME, EditKind, EditPlan, EditedFiles},
     host::HostFacts,
     packages::TransferState,
@@ -177,7 +178,11 @@ fn choice_reason(input: &GateInput<'_>, plan: &EditPlan) -> Option<Reason> {
         Some(describe_backups(input)),
     ];
     let evidence = Vec::from_iter(evidence.into_iter().flatten()).join("; ");
-    Some(Reason::new(Code::FilesEdited, input.cluster.as_str(), evidence, remedy))
+    let why = Reason::new(Code::FilesEdited, input.cluster.as_str(), evidence, remedy);
+    // Never `replace`: a repair would inherit that for files that nobody has seen. Without the old
+    // package, `keep` would be a guess.
+    let can_keep = plan.hosts.values().all(|it| it.base.is_some()) && !plan.has_risky_conflicts();
+    Some(if can_keep { why.with_consent(Consent::KeepEdits) } else { why })
 }
 
 fn runtime_warning(plan: &EditPlan) -> Option<String> {

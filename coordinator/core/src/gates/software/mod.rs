@@ -16,6 +16,7 @@ use grayfin_types::{
         compatibility::{ROLLING_LEVEL, WHOLE_CLUSTER, is_major_change, is_same_release},
         risks::{CHOOSE_NEWER, NAME_VARIANT, variant_mismatch},
     },
+    consent::Consent,
     host::{BackupClass, HostFacts, PackageFacts, VolumeFacts},
     packages::{Platform, TransferState, parse_added_name, parse_name},
     plan::UPGRADE_FALLBACK,
@@ -137,15 +138,18 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
 
     let host = host.to_string();
     if let Some(cluster) = proven_on {
-        return Some(Reason::new(
-            Code::ProofNew,
-            host,
-            format!(
-                "{from} to {} is proven on {cluster}, and no operator has relied on that yet",
-                input.target
-            ),
-            "`--accept-proof` relies on it; nobody is asked again for these versions",
-        ));
+        return Some(
+            Reason::new(
+                Code::ProofNew,
+                host,
+                format!(
+                    "{from} to {} is proven on {cluster}, and no operator has relied on that yet",
+                    input.target
+                ),
+                "`--accept-proof` relies on it; nobody is asked again for these versions",
+            )
+            .with_consent(Consent::Proof),
+        );
     }
 
     let target = input.target;
@@ -158,16 +162,19 @@ fn compat_reason(input: &GateInput<'_>, facts: &HostFacts, from: &DdbVersion) ->
     );
     let other_clusters: String =
         lacking.iter().map(|(cluster, why)| format!("; {cluster}: {why}")).collect();
-    Some(Reason::new(
-        Code::CompatRisk,
-        host,
-        format!(
-            "DolphinDB does not promise that old and new nodes work together: {level_text} \
+    Some(
+        Reason::new(
+            Code::CompatRisk,
+            host,
+            format!(
+                "DolphinDB does not promise that old and new nodes work together: {level_text} \
              ({}){other_clusters}",
-            compatibility.why
-        ),
-        "ask the vendor; then `--accept-compat-risk REASON` accepts it",
-    ))
+                compatibility.why
+            ),
+            "ask the vendor; then `--accept-compat-risk REASON` accepts it",
+        )
+        .with_consent(Consent::CompatRisk),
+    )
 }
 
 pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {

@@ -2,7 +2,7 @@
 
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, assessment::compatibility::is_same_release,
-    reason::Reason, text::join_names,
+    consent::Consent, reason::Reason, text::join_names,
 };
 
 use crate::{
@@ -129,6 +129,7 @@ fn unconfirmed_reason(
              add `--vendor-confirmed REFERENCE`, with the ticket or mail that says it"
         ),
     )
+    .with_consent(Consent::Vendor)
 }
 
 /// A host whose rollback has failed may still have the files of the newer version.

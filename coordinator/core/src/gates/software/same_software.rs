@@ -3,6 +3,7 @@
 
 use grayfin_types::{
     Code, DdbVersion, HostId, RolloutKind,
+    consent::Consent,
     host::{HostFacts, ProcessState},
     plan::{PlanRequest, undo_loss_name},
     reason::Reason,
@@ -90,7 +91,9 @@ fn drift_reason(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Opti
         "{finding}; a start would bring up other software, so there is no undo: if a step fails, \
          the host stays down until a retry succeeds"
     );
-    Some(Reason::new(Code::ExecutableReplaced, host.as_str(), evidence, remedy))
+    let why = Reason::new(Code::ExecutableReplaced, host.as_str(), evidence, remedy);
+    let lost_undo = Consent::Loss(undo_loss_name(host));
+    Some(if input.kind.replaces_software() { why.with_consent(lost_undo) } else { why })
 }
 
 /// The version whose files may be put back. A node that is down or silent may have run the files on

@@ -3,11 +3,14 @@
 //! `--accept-loss` permits the stop and excuses the absence. `--expect-back` only permits the stop.
 //! What the objects hold is judged in `row_loss`.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::{borrow::Cow, cell::LazyCell, collections::BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, ObjectKind,
+    caveats::SkipReason,
+    consent::Consent,
     host::{HostFacts, MemoryObject},
+    ids::NodeRole,
     memory::{
         ObjectList, SHORT_JOBS, UNGROUPED_MAX, describe_objects, is_job_name, is_shared_kind,
     },
@@ -19,7 +22,7 @@ use grayfin_types::{
 };
 
 use crate::gates::{
-    Findings, Gate, GateInput, GatePhase, GateResult, Note, check_each_host, evidence,
+    Gate, GateInput, GatePhase, GateResult, Note, check_each_host, evidence,
     remedies::accept_loss_remedy,
     workload::{
         object_lists::{self, Field, objects},
@@ -30,9 +33,17 @@ use crate::state::State;
 
 pub(in crate::gates) fn memory_loss(input: &GateInput<'_>) -> GateResult {
     let consent = consent(input);
+    let expectation = LazyCell::new(|| Expectation::new(input));
     let mut findings = check_each_host(input, |host, facts, findings| {
         if input.phase != GatePhase::After {
-            check_at_risk(input, facts, consent.as_deref(), findings);
+            for object in objects_at_risk(input, facts, consent.as_deref()) {
+                let why = at_risk_reason(input, object);
+                let why = match input.request {
+                    Some(_) => why.with_consent(expectation.consent_for(object)),
+                    None => why,
+                };
+                findings.block_at_start(input, why);
+            }
         }
         ensure_listed(input, host, facts)
     });
@@ -70,12 +81,12 @@ fn ensure_listed(input: &GateInput<'_>, host: &HostId, facts: &HostFacts) -> Res
 }
 
 /// Whether `--expect-back` is for this object.
-pub(crate) fn is_unmentioned(object: &MemoryObject) -> bool {
+fn is_unmentioned(object: &MemoryObject) -> bool {
     !object.survives_restart && !object.is_batch_job()
 }
 
 /// The nodes that have such objects, and no startup script that could create them.
-pub(crate) fn nodes_without_script(facts: &HostFacts) -> impl Iterator<Item = &NodeAlias> {
+fn nodes_without_script(facts: &HostFacts) -> impl Iterator<Item = &NodeAlias> {
     let has_objects = |node: &&NodeAlias| {
         facts.known_memory().iter().any(|it| it.node == **node && is_unmentioned(it))
     };
@@ -125,22 +136,54 @@ pub(crate) fn is_expected(object: &MemoryObject, consent: Option<&ObjectList>) -
     object.survives_restart || consent.is_some_and(|it| it.names.contains(&object.loss_name()))
 }
 
-fn check_at_risk(
+/// Chooses between the two consents for an object that no script mentions.
+struct Expectation {
+    /// `None` if it would cover an engine or the like on a node that may have no startup script.
+    digest: Option<String>,
+    returned: BTreeSet<String>,
+}
+
+impl Expectation {
+    fn new(input: &GateInput<'_>) -> Self {
+        let returned = returned_objects(input.state, input.cluster);
+        let may_be_recreated = |facts: &HostFacts| {
+            let mut objects = facts.known_memory().iter().filter(|it| {
+                is_unmentioned(it)
+                    && !is_shared_kind(&it.kind)
+                    && !input.accepted_losses.contains(&it.loss_name())
+            });
+            let without_script = facts.nodes_without_script.as_ref();
+            objects.all(|object| without_script.is_some_and(|it| !it.contains(&object.node)))
+        };
+        let mut hosts = input.hosts.iter().filter_map(|host| input.host_facts(host).ok());
+        Self { digest: hosts.all(may_be_recreated).then(|| current_list(input).digest), returned }
+    }
+
+    /// Shared tables and dictionaries are mostly made by hand, so they are given up unless they
+    /// came back last time. Other objects are expected back.
+    fn consent_for(&self, object: &MemoryObject) -> Consent {
+        let name = object.loss_name();
+        let is_expected = !object.is_batch_job()
+            && (!is_shared_kind(&object.kind) || self.returned.contains(&name));
+        let digest = self.digest.clone().filter(|_| is_expected);
+        digest.map_or(Consent::Loss(name), Consent::ExpectBack)
+    }
+}
+
+fn objects_at_risk<'a>(
     input: &GateInput<'_>,
-    facts: &HostFacts,
+    facts: &'a HostFacts,
     consent: Option<&ObjectList>,
-    findings: &mut Findings,
-) {
+) -> Vec<&'a MemoryObject> {
     // The host agent waits for young jobs just before the stop. By then they have other IDs.
     let objects =
         facts.known_memory().iter().filter(|it| !it.is_young_job(input.policy.job_wait_ms));
     let expected_jobs = expected_jobs(input);
     let is_expected = |it| is_expected(it, consent) || expected_jobs.contains(&it.loss_name());
-    for object in objects.filter(|it| !is_expected(it)) {
-        if !check_rule("loss-accepted", input.accepted_losses.contains(&object.loss_name())) {
-            findings.block_at_start(input, at_risk_reason(input, object));
-        }
-    }
+    let is_accepted = |object: &MemoryObject| {
+        check_rule("loss-accepted", input.accepted_losses.contains(&object.loss_name()))
+    };
+    objects.filter(|it| !is_expected(it) && !is_accepted(it)).collect()
 }
 
 fn at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
@@ -218,7 +261,7 @@ fn did_all_come_back<'n>(
 
 /// The objects that came back by themselves when their host was last restarted, whether they were
 /// expected or given up. In a halt somebody may have created them by hand.
-pub(crate) fn returned_objects(state: &State, cluster: &ClusterId) -> BTreeSet<String> {
+fn returned_objects(state: &State, cluster: &ClusterId) -> BTreeSet<String> {
     let mut returned = BTreeSet::new();
     for host in state.hosts_of(cluster).map(|it| &it.host) {
         let rollouts = state.rollouts.values();
@@ -233,12 +276,16 @@ pub(crate) fn returned_objects(state: &State, cluster: &ClusterId) -> BTreeSet<S
             continue;
         }
 
-        let objects = last.plan.host(host).into_iter().flat_map(|it| &it.memory);
-        returned.extend(objects.map(MemoryObject::loss_name).filter(|name| {
-            !run.missing_objects.contains(name)
-                && !run.was_gone_before_stop(name)
-                && !last.caveats.given_up.contains(name)
-        }));
+        let Some(HostPlan { memory, nodes, .. }) = last.plan.host(host) else { continue };
+        // A controller that follows after its restart may list nothing.
+        let skips_controllers = last.caveats.not_checked.contains_key(&SkipReason::LoginRefused);
+        let is_unlisted = |object: &&MemoryObject| {
+            skips_controllers
+                && nodes.iter().any(|it| it.alias == object.node && it.role == NodeRole::Controller)
+        };
+        let names = memory.iter().filter(|it| !is_unlisted(it)).map(MemoryObject::loss_name);
+        returned
+            .extend(names.filter(|it| !run.has_lacked(it) && !last.caveats.given_up.contains(it)));
     }
     returned
 }

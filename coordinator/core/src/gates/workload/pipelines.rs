@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, NodeAlias,
+    consent::Consent,
     host::NodeFacts,
     ids::NodeRole,
     pipelines::{OrcaSetting, Pipeline, PipelineHealth, PipelineId, is_orca_on_by_default},
@@ -394,13 +395,14 @@ pub(in crate::gates) fn check_graph_state(input: &GateInput<'_>, findings: &mut 
             input,
             Reason::new(
                 Code::MemoryLoss,
-                name,
+                &name,
                 evidence,
                 format!(
                     "turn its checkpoints on, and wait until `getOrcaCheckpointJobInfo()` shows \
                      SUCCESS for it; or accept the loss with {accept}"
                 ),
-            ),
+            )
+            .with_consent(Consent::Loss(name)),
         );
     }
 }

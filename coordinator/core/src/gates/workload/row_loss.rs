@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use grayfin_types::{
     ClusterId, Code,
+    consent::Consent,
     host::MemoryObject,
     memory::{
         ObjectList, describe_all_objects, describe_row_loss, is_row_loss_accepted, row_loss_digest,
@@ -70,11 +71,10 @@ pub(super) fn refusal(input: &GateInput<'_>) -> Option<Reason> {
     }
 
     let loss = current_list(input.state, input.view, input.cluster).row_loss_name();
-    let request = input.repeat_request().with_row_loss(loss.clone());
-    let accept = if request.for_fleet && input.state.fleet.active().is_some() {
+    let accept = if input.repeat_request().for_fleet && input.state.fleet.active().is_some() {
         format!("`grayfin fleet stop`, and start again with `--accept-loss {loss}`")
-    } else if input.rollout.is_some() {
-        input.start_commands(&request)
+    } else if let Some(rollout) = input.rollout {
+        format!("`{}`", rollout.plan.accept_losses_command())
     } else {
         format!("add `--accept-loss {loss}`")
     };
@@ -83,7 +83,8 @@ pub(super) fn refusal(input: &GateInput<'_>) -> Option<Reason> {
          `persistOffset=true` and `offset=-2` in the startup script, an engine with \
          `snapshotDir`. To accept the loss: {accept}"
     );
-    Some(Reason::new(Code::RowsInMemory, loss, describe_row_loss(&at_risk), remedy))
+    let why = Reason::new(Code::RowsInMemory, &loss, describe_row_loss(&at_risk), remedy);
+    Some(why.with_consent(Consent::Loss(loss)))
 }
 
 /// The value of `--accept-loss` that the rollout has, or needs as soon as rows arrive.

@@ -4,17 +4,18 @@
 use grayfin_coordinator_core::state::commands::ControlAction;
 use grayfin_types::{
     Code, host::HostFacts, plan::PlanRequest, rollout::RolloutState, status_view::Preflight,
-    step::Step,
+    step::Step, ways_out::WayKind,
 };
 
 use crate::{
     new_version::serving::CANARY,
-    preflight::expected_back::{add_object, site, with_feed, with_manual_table},
+    preflight::expected_back::{add_object, site, ways, with_feed, with_manual_table},
     repairs::{
         failures::{FIX, begin_in_fleet, launch_fleet, records, restart},
         halts::fail_join,
     },
     support::{
+        agent::Fault,
         model::{NEW, host, version},
         typing::type_command,
         world::{World, request},
@@ -158,4 +159,15 @@ fn a_wrong_word_stops_the_fleet() {
     fail_join(&mut world, 2, Code::NotRestored);
     assert!(world.state.fleet.active().unwrap().version_failure.is_some());
     assert!(!world.impact().urgent);
+}
+
+#[test]
+fn a_way_out_does_not_expect_a_table_that_was_given_up() {
+    let mut world = site(with_manual_table);
+    type_printed_command(&mut world, &request(CANARY));
+    world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Undo(Step::Backup));
+    world.until_halted();
+    let fix = ways(&world).way(WayKind::Fix).unwrap().clone();
+    assert!(fix.commands.concat().contains(&format!("--accept-loss {TABLE}")), "{fix:?}");
+    assert!(fix.risks.iter().any(|it| it.text.contains(TABLE)), "{fix:?}");
 }

@@ -6,6 +6,7 @@ use grayfin_coordinator_core::{
 use grayfin_types::{
     Code,
     caveats::Caveats,
+    consent::Consent,
     fleet::RolloutOptions,
     host::{HostFacts, MemoryObject},
     ids::NodeRole,
@@ -13,7 +14,7 @@ use grayfin_types::{
     reason::{Observed, Reason},
     rollout::RolloutState,
     step::Step,
-    ways_out::{Consent, WayKind, WaysOut, WaysRequest},
+    ways_out::{WayKind, WaysOut, WaysRequest},
 };
 
 use crate::{
@@ -74,6 +75,22 @@ pub(crate) fn with_manual_table(facts: &mut HostFacts) {
 fn new_version_drops_engine(facts: &mut HostFacts) {
     let is_new = facts.running_versions().contains(&version(NEW));
     if is_new { without_engine(facts) } else { with_feed(facts) }
+}
+
+/// A startup script names the engine, so its absence speaks against a version.
+fn new_version_drops_named_engine(facts: &mut HostFacts) {
+    new_version_drops_engine(facts);
+    name_engine(facts);
+}
+
+fn db2_lacks_named_engine(facts: &mut HostFacts) {
+    db2_lacks_engine(facts);
+    name_engine(facts);
+}
+
+fn name_engine(facts: &mut HostFacts) {
+    let Observed::Known(memory) = &mut facts.memory else { return };
+    memory.iter_mut().for_each(|it| it.survives_restart |= it.name == "bars");
 }
 
 fn db2_lacks_engine(facts: &mut HostFacts) {
@@ -217,7 +234,7 @@ fn an_object_that_was_gone_before_the_stop_is_neither_awaited_nor_reported() {
 #[test]
 fn a_retry_gives_up_the_named_objects_on_that_host_only() {
     let mut world = started(new_version_drops_engine, request(CANARY));
-    fail_join(&mut world, 2, Code::MemoryLoss);
+    fail_join(&mut world, 2, Code::NotRestored);
     world.steps(30);
     assert!(ways(&world).way(WayKind::Retry).unwrap().title.contains("node2/engine/bars"));
 
@@ -232,7 +249,7 @@ fn a_retry_gives_up_the_named_objects_on_that_host_only() {
 fn a_retry_is_not_recommended_while_objects_are_missing() {
     let mut world = started(with_feed, restart());
     world.tamper = db2_lacks_engine;
-    fail_join(&mut world, 2, Code::MemoryLoss);
+    fail_join(&mut world, 2, Code::NotRestored);
     world.steps(30);
     assert_eq!(ways(&world).recommended, None);
 
@@ -244,7 +261,7 @@ fn a_retry_is_not_recommended_while_objects_are_missing() {
 #[test]
 fn a_repair_inherits_the_names_and_still_owes_what_the_abort_went_on_without() {
     let mut world = started(new_version_drops_engine, request(CANARY));
-    fail_join(&mut world, 2, Code::MemoryLoss);
+    fail_join(&mut world, 2, Code::NotRestored);
     world.steps(30);
     let risks = Vec::from_iter(ways(&world).ways.into_iter().flat_map(|it| it.risks));
     assert!(!risks.iter().any(|it| matches!(it.consent, Consent::Loss(_))), "{risks:?}");
@@ -257,7 +274,7 @@ fn a_repair_inherits_the_names_and_still_owes_what_the_abort_went_on_without() {
         type_command(&mut world, "grayfin rollout start trade --to FIXED_VERSION --host db2", FIX),
         []
     );
-    assert_eq!(world.until_waiting(Code::MemoryLoss).subject, "node2/engine/bars");
+    assert_eq!(world.until_waiting(Code::NotRestored).subject, "node2/engine/bars");
     world.tamper = with_feed;
     world.finish(RolloutState::Succeeded);
     assert_eq!(records(&world).0, []);
@@ -285,7 +302,7 @@ fn a_fleet_takes_the_digests_and_losses_of_several_clusters() {
 
 #[test]
 fn a_lost_engine_is_urgent_until_it_is_back_also_after_an_abort() {
-    let mut world = started(new_version_drops_engine, request(CANARY));
+    let mut world = started(new_version_drops_named_engine, request(CANARY));
     fail_join(&mut world, 2, Code::MemoryLoss);
     assert!(world.impact().urgent);
     report_engine_missing(&mut world, Step::Join);
@@ -299,13 +316,13 @@ fn a_lost_engine_is_urgent_until_it_is_back_also_after_an_abort() {
 }
 
 fn halted_in_fix_with_same_fault() -> World {
-    let mut world = started(new_version_drops_engine, request(CANARY));
+    let mut world = started(new_version_drops_named_engine, request(CANARY));
     fail_join(&mut world, 2, Code::MemoryLoss);
     report_engine_missing(&mut world, Step::Join);
     world.abort();
 
     world.missing_objects.clear();
-    world.tamper = db2_lacks_engine;
+    world.tamper = db2_lacks_named_engine;
     type_command(&mut world, "grayfin rollout start trade --to FIXED_VERSION --host db2", FIX);
     let why = world.until_halted();
     assert!(why.evidence.contains("node2/engine/bars") && world.impact().urgent, "{why:?}");
@@ -522,4 +539,21 @@ fn the_automatic_retry_excuses_no_object_that_its_undo_has_lost() {
         waits.iter().any(|why| why.subject == "node2/engine/bars") || it.granted().len() > 2
     });
     assert_eq!(world.granted(), [2, 2].map(host));
+}
+
+#[test]
+fn a_refusal_that_stopped_no_node_leaves_a_dropped_object_excused() {
+    let mut world = started(with_feed, request(CANARY));
+    world.until("the permit", |it| it.model.of_host(&host(2)).any(|node| !node.up));
+    // The host agent's last list comes after the permit.
+    world.model.start_host(&host(2), world.now_ms);
+    world.agents.get_mut(&host(2)).unwrap().fault =
+        Some(Fault::UndoFor(Step::Quiesce, Code::MemoryLoss));
+    world.until_halted();
+
+    world.tamper = db2_lacks_engine;
+    report_engine_missing(&mut world, Step::Quiesce);
+    report_engine_missing(&mut world, Step::Join);
+    assert_eq!(world.control(ControlAction::Retry), Response::Done);
+    world.finish(RolloutState::Succeeded);
 }

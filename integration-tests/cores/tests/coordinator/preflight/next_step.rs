@@ -47,13 +47,11 @@ fn one_command_has_every_missing_consent_and_keeps_the_precautions() {
     );
 
     let preflight = world.plan(&request(CANARY)).preflight.unwrap();
-    let objects = &preflight.missing_consents[1].objects;
-    assert_eq!(objects.len(), 39);
     assert_eq!(
         serde_json::to_value(&preflight.missing_consents).unwrap(),
         serde_json::json!([
             { "option": "--edited-files", "value": "keep", "needs_reason": false },
-            { "option": "--expect-back", "value": preflight.expect_back, "needs_reason": false, "objects": objects },
+            { "option": "--expect-back", "value": preflight.expect_back, "needs_reason": false },
         ])
     );
 

@@ -5,13 +5,14 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
+    consent::Consent,
     host::{HostFacts, ProcessState},
     plan::{PauseAfter, PlanRequest},
     reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
     status_view::PreflightOutcome,
     step::Step,
-    ways_out::{Consent, Goal, WayKind, WaysOut},
+    ways_out::{Goal, WayKind, WaysOut},
 };
 
 use crate::{

@@ -3,11 +3,12 @@
 use grayfin_coordinator_core::{fleet, gates::failures};
 use grayfin_types::{
     Code,
+    consent::Consent,
     fleet::RolloutOptions,
     host::{HostFacts, MemoryObject, Unpersisted},
     plan::PlanRequest,
     rollout::{HostPhase, RolloutState},
-    ways_out::{Consent, WayKind},
+    ways_out::WayKind,
 };
 
 use crate::{
@@ -116,11 +117,32 @@ fn rows_that_arrive_later_halt_before_the_stop_and_blame_nothing() {
     let finish = ways(&world).ways.into_iter().find(|it| it.kind == WayKind::Finish).unwrap();
     assert!(finish.risks.iter().any(|it| it.consent == Consent::Loss(why.subject.clone())));
 
-    for command in why.remedy.split('`').filter(|it| it.starts_with("grayfin rollout")) {
+    assert!(why.remedy.ends_with("`grayfin rollout repair trade --way finish`"), "{why:?}");
+    for command in &finish.commands {
         assert_eq!(type_command(&mut world, command, FIX), [], "{command}");
     }
     world.finish(RolloutState::Succeeded);
     assert_eq!(world.status().caveats.accepted_row_losses.len(), 2);
+}
+
+#[test]
+fn the_way_out_of_a_halt_for_a_table_that_was_made_by_hand_gives_that_table_up() {
+    let mut world = site(|_| {});
+    assert!(world.start(&request(CANARY)).ready);
+    world.until_phase(2, HostPhase::Done);
+    world.tamper = |facts| {
+        if facts.host == host(3) {
+            let table = expected_back::add_object(facts, "shared_table", "scratch").unwrap();
+            table.unpersisted = Some(Unpersisted::Rows(5));
+        }
+    };
+    assert!(!world.until_halted().remedy.contains("rollout start"));
+
+    for command in &ways(&world).way(WayKind::Finish).unwrap().commands {
+        assert_eq!(type_command(&mut world, command, FIX), [], "{command}");
+    }
+    world.finish(RolloutState::Succeeded);
+    assert!(world.status().caveats.accepted_losses.contains("node3/shared_table/scratch"));
 }
 
 #[test]
@@ -144,7 +166,8 @@ fn the_consent_covers_no_table_that_appears_later() {
     world.tamper = with_second_table;
     let why = world.until_halted();
     assert!(why.evidence.contains("prices") && !why.evidence.contains("ticks"), "{why:?}");
-    assert_eq!(why.remedy.matches("--accept-loss").count(), 1, "{why:?}");
+    let finish = ways(&world).way(WayKind::Finish).unwrap().commands.concat();
+    assert_eq!(finish.matches("--accept-loss").count(), 1, "{finish}");
 }
 
 #[test]

@@ -3,11 +3,12 @@
 use grayfin_coordinator_core::gates::failures;
 use grayfin_types::{
     Code,
+    consent::Consent,
     plan::{PlanRequest, RecoveryPolicy},
     reason::{Observed, Reason},
     rollout::{HostPhase, RolloutState},
     step::Step,
-    ways_out::{Consent, Goal, WayKind, WayStep},
+    ways_out::{Goal, WayKind, WayStep},
 };
 
 use crate::{
@@ -169,7 +170,7 @@ fn an_isolation_needs_room_for_the_recovery_or_a_consent() {
     assert!(isolation.commands.last().unwrap().ends_with("--way isolate --accept-disk-risk"));
 
     world.abort();
-    let steps = way(&world, WayKind::Isolate).unwrap().steps;
+    let steps = ways(&world).way(WayKind::Isolate).unwrap().steps.clone();
     let [WayStep::Start(accepted)] = &steps[..] else { panic!("{steps:?}") };
     for recovery in [None, Some(RecoveryPolicy::Suspend)] {
         let request = PlanRequest { overrides: Vec::new(), recovery, ..(**accepted).clone() };
@@ -199,7 +200,7 @@ fn with_isolated_compute_node() -> World {
 
 #[test]
 fn each_node_that_is_lost_after_an_isolation_raises_a_new_alarm() {
-    for delay_ms in [0, 39_000, 120_000] {
+    for delay_ms in [0, 39_000, 100_000] {
         let mut world = with_isolated_compute_node();
         let isolated_ms = world.now_ms;
         world.until("the delay", |it| it.now_ms >= isolated_ms + delay_ms);

@@ -9,11 +9,12 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{
     Code,
+    consent::Consent,
     plan::{CanarySpec, PauseAfter, PlanRequest},
     rollback::RollbackConsent,
     rollout::{HostPhase, RolloutState},
     step::Step,
-    ways_out::{Consent, Goal, WayKind, WayOut},
+    ways_out::{Goal, WayKind, WayOut},
 };
 
 use crate::{

@@ -1,7 +1,6 @@
 //! What appears in a node's memory after the coordinator's last check is not lost with the stop (S13).
 
 use anyhow::{Context, ensure};
-use grayfin_types::rollout::RolloutState;
 use lab_harness::suite::{self, CANARY, NOTICE_LIMIT, TO, options};
 use lab_harness::{Lab, wait};
 use standin::config::Role;
@@ -91,13 +90,10 @@ async fn a_table_that_was_just_shared_halts_the_rollout_before_any_stop() {
         }
 
         let said = suite::summary(&status);
-        let start = said.split('`').find(|words| words.contains("--accept-loss"));
-        let start: Vec<&str> = start.context("a command that accepts it")?.split(' ').collect();
-        ensure!(start[..6] == ["grayfin", "rollout", "start", &lab.cluster().name, "--to", TO]);
-        lab.steer("abort", &id).await?;
-        lab.wait_state(&id, RolloutState::Aborted).await?;
+        let command = said.split('`').find(|words| words.ends_with("--way finish"));
+        let command = command.context("a command that accepts it")?;
         let observer = lab.observer()?;
-        let id = lab.start_rollout(TO, &start[6..]).await?;
+        let id = crate::rollouts::long_running_site::paste(lab, command, "only a test\n").await?;
         lab.wait_succeeded(&id, TO, observer).await.map(drop)
     })
     .await;

@@ -122,7 +122,10 @@ async fn one_preflight_and_one_start_upgrade_the_site_while_the_official_client_
         add_packages(lab, [FROM, TO]).await?;
         let command = printed_command(lab, &["--to", TO]).await?;
         let refusal = run(lab, &["rollout", "start", "--to", TO, "--yes"], 1).await?;
-        ensure!(refusal.trim_end().ends_with(&command), "`--yes` accepts no risk: {refusal}");
+        ensure!(
+            refusal.trim_end().ends_with(&format!("{command} --yes")),
+            "`--yes` accepts no risk: {refusal}"
+        );
         let observer = lab.observer()?;
         let id = paste(lab, &command, "tested on staging\ny\n").await?;
         lab.wait_succeeded(&id, TO, observer).await?;
