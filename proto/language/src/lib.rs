@@ -156,6 +156,16 @@ mod tests {
             ),
             ("process 2311 (datanode)", "进程 2311（数据节点）"),
             (
+                "1500 rows in 3 objects, only in memory, will be lost unless your scripts save or \
+                 reload them: «a»",
+                "3 个对象中的 1500 行只存在于内存中，除非你的脚本保存或重新加载它们，否则将会丢失：«a»",
+            ),
+            (
+                "2 subscriptions without both `persistOffset` and the offset -2 will skip \
+                 messages: «a»",
+                "2 个订阅没有同时设置 `persistOffset` 和偏移量 -2，将会跳过消息：«a»",
+            ),
+            (
                 "no maintenance window is open; the next one that fits opens Sat 2027-01-02 18:00 \
                  (Asia/Shanghai)",
                 "当前没有开启的变更窗口；下一个时长足够的窗口于 2027-01-02 \

@@ -119,8 +119,12 @@ pub(crate) fn draw_plan(response: &PlanResponse, verbose: bool, width: usize) ->
 }
 
 fn draw_with_detail(response: &PlanResponse, detail: PlanDetail, width: usize) -> Text {
-    let preflight = status_view::preflight_result(response);
+    let mut preflight = status_view::preflight_result(response);
     let is_brief = detail == PlanDetail::Brief;
+    // The loss above the start command names the objects of these notes too.
+    if is_brief && preflight.start_loss.is_some() && !preflight.missing_consents.is_empty() {
+        preflight.notes.retain(|note| !preflight.routine_notes.contains(note));
+    }
     let mut out = Text::default();
     let has_work = preflight.outcome != PreflightOutcome::NothingToDo;
     if has_work && let Some(plan) = &response.plan {

@@ -43,7 +43,7 @@ fn first_mismatch<'a>(excerpt: &'a str, screen: &str) -> Option<&'a str> {
     let screen = normalize(screen);
     let mut rest = screen.as_str();
     for part in excerpt.split('…') {
-        match rest.split_once(&normalize(&ANSWER.replace_all(part, ""))) {
+        match rest.split_once(&normalize(&ANSWER.replace_all(part, "$1"))) {
             Some((_, after)) => rest = after,
             None => return Some(part),
         }
@@ -96,7 +96,7 @@ async fn the_chinese_page_shows_real_screens() {
 
 #[test]
 fn an_excerpt_may_differ_only_in_numbers_and_line_breaks() {
-    let screen = "Start? rollout 933f2e6c to 2.00.8.12: host44 failed\nafter 950 ms (GF0505)";
+    let screen = "Start? y\nrollout 933f2e6c to 2.00.8.12: host44 failed\nafter 950 ms (GF0505)";
     let excerpt = "Start? ‹y›\nrollout 0a1b2c3d to 2.00.8.12: host43 … after 1.2 s (GF0505)";
     assert_eq!(first_mismatch(excerpt, screen), None);
     for slower in ["after 1m 15s (GF0505)", "after 1 分 30 秒 (GF0505)"] {

@@ -35,6 +35,7 @@ async fn a_query_that_fails_in_the_new_version_halts_after_one_host() {
         let login = lab.paths().root().join("check.login");
         fs::write(&login, "grayfin:Hunter2xy\n")?;
         watch_logins(lab).await?;
+        let (own_clear_text_logins, _) = count_logins(lab)?;
         let [python, script, login] = [&python, &script, &login].map(|it| it.display().to_string());
         // It fails if the function returns no text.
         let query = format!("split({FUNCTION}(), ',')");
@@ -60,7 +61,7 @@ async fn a_query_that_fails_in_the_new_version_halts_after_one_host() {
         lab.wait_succeeded(&id, TO, observer).await?;
         let events = lab.cli(&["rollout", "watch", &id, "--from", "1"]).await?.out;
         ensure!(events.contains("«the query works through 3 new and 0 old nodes»"), "{events}");
-        ensure!(count_logins(lab)?.0 == 0, "a password was sent in clear text");
+        ensure!(count_logins(lab)?.0 == own_clear_text_logins, "a password was sent in clear text");
         Ok(())
     })
     .await;

@@ -283,7 +283,7 @@ async fn a_retry_gives_up_a_table_on_the_last_host_and_what_was_dropped_in_a_pau
         lab.steer("resume", &id).await?;
 
         let table = format!("{last}/shared_table/Trade");
-        lab.wait_halted(&id, &["GF0453", "1 object", &table]).await?;
+        lab.wait_halted(&id, &["GF0411", "1 object", &table]).await?;
         choose(lab, "1", &["1. continue: retry, and give up"]).await?;
         let status = lab.wait_state(&id, RolloutState::Succeeded).await?;
         ensure!(status.hosts.iter().flat_map(|it| &it.missing_objects).eq([&table]));
