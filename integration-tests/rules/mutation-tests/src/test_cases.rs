@@ -207,7 +207,7 @@ pub const JUDGED: &[MutationCase] = &[
     mutation_case(
         "s13-loss-unnoticed",
         "grayfin-agent/grayfin_agent",
-        "steps::join::tests::a_missing_memory_object_counts_as_lost_unless_accepted",
+        "steps::join::memory::tests::a_missing_memory_object_counts_as_lost_unless_accepted",
         "left: []",
     ),
     mutation_case(

@@ -1,6 +1,9 @@
 //! What an abort remembers of a halt, and what clears it (S7). The order of hosts is db2, db3, db1.
 
-use grayfin_coordinator_core::{Cmd, Response, state::commands::ControlAction};
+use grayfin_coordinator_core::{
+    Cmd, Response,
+    state::{code_policy::code_policy, commands::ControlAction},
+};
 use grayfin_types::{
     Code,
     host::{HostFacts, MemoryObject},
@@ -55,7 +58,8 @@ pub(crate) fn needs_consent(code: Code) -> [bool; 2] {
     in_soak.apply(Cmd::Halt { rollout: in_soak.id.clone(), reason });
     [halted_in_join(code), in_soak].map(|mut world| {
         let is_refused = abort_and_repeat(&mut world).contains(&Code::VersionFailed);
-        assert_eq!(records(&world), (Vec::from_iter(is_refused.then(|| host(2))), is_refused));
+        let fails_host = is_refused || code_policy(code).spares_version;
+        assert_eq!(records(&world), (Vec::from_iter(fails_host.then(|| host(2))), is_refused));
         is_refused
     })
 }

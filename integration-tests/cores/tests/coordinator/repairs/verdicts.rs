@@ -23,6 +23,7 @@ fn the_verdicts_that_stored_commands_depend_on_are_pinned() {
     );
     assert_eq!(recorded(Recording::AtHalt), "NotServing WritesRefused SiteCheckFailed");
     assert_eq!(recorded(Recording::AtAbort), "NodeSlow NodeHung SubscriptionFails WritesFail");
+    assert_eq!(codes(|it| it.spares_version), "NotRestored");
     assert_eq!(codes(CodePolicy::fails_clients), "NotServing WritesRefused");
     assert_eq!(
         codes(|it| it.is_probe_result),
@@ -53,7 +54,7 @@ fn after_any_halt_the_same_start_needs_consent_unless_the_row_names_another_caus
     for code in Code::ALL.iter().filter(|code| !is_seen(code)) {
         let row = code_policy(*code);
         let expected = match row.cause {
-            Cause::Node | Cause::Unknown => true,
+            Cause::Node | Cause::Unknown => !row.spares_version,
             Cause::Site | Cause::Own | Cause::Wait => false,
         };
         let [after_step, after_check] = needs_consent(*code);
