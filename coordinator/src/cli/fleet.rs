@@ -22,7 +22,7 @@ use crate::cli::{
     client::{CONTROL_MAX, Client, new_request_id},
     fleet_view::{self, FleetLayout},
     output::{Error, Exit, Output, ensure_accepted, parse_version},
-    plan::{RolloutOptionArgs, StartArgs, proof_prompt},
+    plan::{RolloutOptionArgs, StartArgs},
     show::READ_MAX,
     text::{TerminalSize, Text, format_time},
     watch::{self, SILENCE, WatchTarget, wait_for_interrupt},
@@ -258,7 +258,7 @@ fn confirm_plan(plan: &FleetPlan, is_proof_accepted: bool, output: Output) -> Re
     // Ask now, rather than when the first cluster that relies on the proof is due.
     if !is_proof_accepted
         && let Some(cluster) = &plan.proven_on
-        && !output.confirm_start(&proof_prompt(cluster.as_str()))?
+        && !output.confirm_start(&format!("These versions are proven on {cluster}. Continue?"))?
     {
         return Ok(false);
     }

@@ -175,9 +175,6 @@ async fn confirm_plan(
     request: &mut PlanRequest,
     output: Output,
 ) -> Result<PlanConfirmation, Error> {
-    // Plan as if `--accept-proof` were given. If it was not, the user is asked below.
-    let has_consent = request.accept_proof;
-    request.accept_proof = true;
     let answer = fetch_plan(client, request, output).await?;
     let preflight = status_view::preflight_result(&answer);
     if preflight.outcome == PreflightOutcome::NothingToDo {
@@ -185,29 +182,17 @@ async fn confirm_plan(
         return Ok(PlanConfirmation::NothingToDo);
     }
 
-    // A ready plan needs no consent, so it is given none. A rollback has questions of its own.
-    let asks_consents =
-        !answer.ready && !preflight.missing_consents.is_empty() && !request.kind().is_rollback();
+    // A ready plan needs no consent, so it is given none.
+    let asks_consents = !answer.ready && !preflight.risks.is_empty();
     let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready || asks_consents) else {
         return Err(refusal(request, &answer));
     };
-    // A proof needs consent the first time that somebody relies on it.
-    let proof = plan.compatibility.evidence.as_ref().filter(|it| it.first && !has_consent);
     if asks_consents {
-        let mut text = draw_for_consent(plan, &answer, output.width());
-        if let Some(proof) = proof {
-            let risk = format!("these versions are proven only on {}", proof.source);
-            text.paragraph(Tone::Wait, "risk: ", &risk, output.width());
-        }
+        let text = draw_for_consent(plan, &answer, output.width());
         return confirm_consents(client, request, plan, text, &preflight, output).await;
     }
 
     output.print_note(&draw_plan_response(&answer, false, output.width()).render(false));
-    if let Some(proof) = proof
-        && !output.confirm_start(&proof_prompt(&proof.source))?
-    {
-        return Ok(PlanConfirmation::Declined);
-    }
     if !output.confirm_start(&start_prompt(plan))? {
         return Ok(PlanConfirmation::Declined);
     }
@@ -236,6 +221,9 @@ async fn confirm_consents(
     let give = |request: PlanRequest, consent| request.with_consent(consent, &answers.reason);
     *request = answers.consents.iter().fold(request.clone(), give);
     request.consent_reason = Some(answers.reason);
+    if let Some((rollback, reference)) = request.rollback.as_mut().zip(answers.vendor_reference) {
+        rollback.vendor_reference = Some(reference);
+    }
 
     let answer = fetch_plan(client, request, Output { quiet: true, ..output }).await?;
     match answer.plan.as_ref().filter(|_| answer.ready) {
@@ -360,11 +348,6 @@ fn start_prompt(plan: &Plan) -> String {
             format!("Upgrade {cluster} to {target} from {time} on, {hosts}, one at a time?")
         }
     }
-}
-
-/// The prompt on whether to rely on what another cluster has proven.
-pub(crate) fn proof_prompt(cluster: &str) -> String {
-    format!("These versions are proven on {cluster}. Continue?")
 }
 
 pub(crate) async fn send_start(

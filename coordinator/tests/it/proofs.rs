@@ -107,10 +107,9 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         // A person is asked.
         let start = ["rollout", "start", "trade", "--to", NEW];
         let no = typed(&lab, &start, "n\n").await;
-        assert!(no.contains("These versions are proven on test. Continue? [y/N]"), "{no}");
-        assert!(no.contains("Nothing was started.") && !no.contains("Upgrade trade"), "{no}");
-        let yes = typed(&lab, &start, "y\ny\n").await;
-        assert!(yes.contains("proven on test, a cluster of yours"), "{yes}");
+        assert!(no.contains("is proven on test, and no operator has relied on that yet"), "{no}");
+        assert!(no.contains("Nothing was started.") && !no.contains("Type a reason"), "{no}");
+        let yes = typed(&lab, &start, "y\ntested there\n").await;
         assert!(yes.contains("rollout ") && yes.contains(" started"), "{yes}");
         until_state(&running, "trade", RolloutState::Succeeded).await;
         assert_eq!(store.state().proofs.agreed.len(), 1);

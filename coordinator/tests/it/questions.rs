@@ -166,6 +166,39 @@ fn a_plan_that_changes_during_the_question_is_not_started() {
     });
 }
 
+#[test]
+fn a_start_with_an_override_is_asked_for_the_other_consents() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = site(&lab, with_rows).await;
+        let command = [&RESTART[..], &["--override", "licence=renewed"]].concat();
+        let screen = typed(&lab, &command, "y\ntested").await;
+        let plan = plans(&running).pop().unwrap_or_else(|| panic!("{screen}"));
+        assert!(plan.accepted_row_loss.is_some() && plan.overrides.len() == 1, "{plan:?}");
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_rollback_is_asked_for_its_missing_consents_and_can_be_declined_at_each() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up().await;
+        grayfin(&lab, &["rollout", "start", "--to", NEW, "--yes", "--watch"]).await.expect(0);
+        let command =
+            [&["rollout", "rollback", "--accept-rollback-risk", "slow"], &RESTART[2..]].concat();
+        for answers in ["no", "y\nno", "y\ntested\n\n", "y\ntested\nT-1\nno"] {
+            let screen = typed(&lab, &command, answers).await;
+            assert!(plans(&running).len() == 1 && screen.contains("[y/N]"), "{answers}: {screen}");
+        }
+
+        let screen = typed(&lab, &command, "y\ntested\nT-1\ntrade").await;
+        let rollback = plans(&running).into_iter().find_map(|it| it.rollback);
+        assert_eq!(rollback.and_then(|it| it.vendor_reference).as_deref(), Some("T-1"), "{screen}");
+        running.stop().await.unwrap();
+    });
+}
+
 /// Rows arrive in a pause, and halt the rollout before the second host.
 async fn halt_for_rows(lab: &Lab, running: &CoordinatorHandle, command: &[&str]) {
     let is_in = |state| {
@@ -217,6 +250,28 @@ fn a_repair_asks_again_if_a_setting_changes_during_its_question() {
 
         let screen = finish(terminal, "\n").await;
         assert!(plans(&running).len() == 1 && screen.contains("dataSync"), "{screen}");
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn a_repair_asks_again_if_its_override_comes_to_cover_another_node() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = site(&lab, with_empty_table).await;
+        halt_for_rows(&lab, &running, &["rollout", "restart"]).await;
+        let hosts = lab.world.hosts();
+        let stop = |kind| lab.world.change(&hosts[1], |it| it.down.push(alias(kind, &hosts[1])));
+        stop("agent");
+        let command = ["rollout", "repair", "--way", "finish", "--override", "nodes-up=known"];
+        let mut terminal = open(&lab, &command);
+        assert!(terminal.await_question().await.unwrap(), "{}", terminal.screen());
+        stop("node");
+        terminal.type_line("tested").await.unwrap();
+
+        let screen = finish(terminal, "\n").await;
+        let names = format!("{}, {}", alias("agent", &hosts[1]), alias("node", &hosts[1]));
+        assert!(plans(&running).len() == 1 && screen.contains(&names), "{screen}");
         running.stop().await.unwrap();
     });
 }

@@ -152,8 +152,11 @@ impl<'a> GateInput<'a> {
     pub(crate) fn repeat_request(&self) -> PlanRequest {
         let request = match (self.rollout, self.request) {
             (Some(rollout), _) => rollout.repeat_request(),
-            // At a terminal the command line sets it before it asks the operator.
-            (None, Some(request)) => PlanRequest { accept_proof: false, ..request.clone() },
+            // `fleet start` sets it before it asks the operator.
+            (None, Some(request)) => PlanRequest {
+                accept_proof: request.accept_proof && !request.for_fleet,
+                ..request.clone()
+            },
             (None, None) => PlanRequest {
                 canary: self.canary.clone(),
                 mode_of_hosts: true,

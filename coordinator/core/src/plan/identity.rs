@@ -1,8 +1,7 @@
 //! When two plans are the same.
 
 use grayfin_types::{
-    host::BackupClass, plan::Plan, proofs::EvidenceKind, reason::Observed,
-    rollback::RollbackConsent,
+    assessment::risks, host::BackupClass, plan::Plan, reason::Observed, rollback::RollbackConsent,
 };
 
 use crate::Hasher;
@@ -13,11 +12,18 @@ pub fn hash(plan: &Plan, hasher: Hasher<'_>) -> String {
 
 /// Whether `shown` would have the hash of `accepted`, had it been made with the same consents.
 pub fn differs_only_in_consents(shown: &Plan, accepted: &Plan) -> bool {
+    // A proof replaces the first by the second, which only repeats its conditions for a rollback.
+    let level = accepted.compatibility.level;
+    let level_risks =
+        [risks::no_rolling_promised(level, true), risks::way_back_needs_outage(level)];
     let [shown, accepted] = [shown, accepted].map(|plan| {
         let mut plan = normalize(plan);
         if let Some(consent) = &accepted.expected_back {
             plan.hosts.iter_mut().for_each(|host| consent.mark_expected(&mut host.memory));
         }
+        // A consent or a proof becomes the evidence for the versions.
+        plan.compatibility = accepted.compatibility.clone();
+        plan.known_risks.retain(|it| level_risks.iter().flatten().all(|risk| risk.id != it.id));
         without_consents(plan)
     });
     shown == accepted
@@ -42,7 +48,6 @@ fn normalize(plan: &Plan) -> Plan {
 
 /// Clears what the answers to a start's questions set.
 fn without_consents(mut plan: Plan) -> Plan {
-    plan.compatibility.evidence.take_if(|it| it.kind == EvidenceKind::Operator);
     if let Some(requested) = &mut plan.requested {
         requested.accept_compat_risk = None;
     }
@@ -54,6 +59,7 @@ fn without_consents(mut plan: Plan) -> Plan {
         expected_back: None,
         accepted_row_loss: None,
         consent_reason: None,
+        rollback: plan.rollback.as_ref().map(|_| RollbackConsent::default()),
         ..plan
     }
 }

@@ -31,8 +31,8 @@ fn is_offered(consent: &Consent) -> bool {
         && !matches!(consent, Consent::ExpectBack(name) if is_job_name(name))
 }
 
-/// Adds the command that starts the rollout to a response, if at most such consents are missing.
-/// A request that has another kind gets no command to paste.
+/// Adds the risks that a terminal asks about to a response, if at most such consents are missing,
+/// and the command that starts the rollout. A request that has another kind gets no command to paste.
 pub(super) fn add_start_command(
     state: &State,
     view: &View,
@@ -48,7 +48,7 @@ pub(super) fn add_start_command(
             .preflight
             .as_ref()
             .is_some_and(|it| it.outcome != PreflightOutcome::NothingToDo);
-    if !has_work || request.for_fleet || !given.all(|it| is_offered(&it)) {
+    if !has_work || request.for_fleet {
         return;
     }
 
@@ -60,13 +60,16 @@ pub(super) fn add_start_command(
         name_covered(&plan, risk);
     }
 
-    let row_losses = completed.accept_losses.iter();
-    let mut row_losses =
-        row_losses.filter_map(|it| row_loss::find_list(state, view, &request.cluster, it));
-    preflight.start_loss = row_losses.next().as_ref().map(row_loss::explain_consent);
-    preflight.start_warning = loss_warning(&completed, &risks, preflight);
-    preflight.start_command = Some(completed.start_command() + " --watch");
-    preflight.missing_consents = risks.iter().map(|it| MissingConsent::from(&it.consent)).collect();
+    if given.all(|it| is_offered(&it)) {
+        let row_losses = completed.accept_losses.iter();
+        let mut row_losses =
+            row_losses.filter_map(|it| row_loss::find_list(state, view, &request.cluster, it));
+        preflight.start_loss = row_losses.next().as_ref().map(row_loss::explain_consent);
+        preflight.start_warning = loss_warning(&completed, &risks, preflight);
+        preflight.start_command = Some(completed.start_command() + " --watch");
+        preflight.missing_consents =
+            risks.iter().map(|it| MissingConsent::from(&it.consent)).collect();
+    }
     preflight.risks = risks;
 }
 

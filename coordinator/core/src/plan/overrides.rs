@@ -140,9 +140,7 @@ pub(super) fn coverage_notes(plan: &Plan) -> Vec<String> {
     let checks =
         Gate::PROBES.map(Gate::name).into_iter().filter(|check| plan.is_overridden(*check));
     let describe = |check| match plan.override_scope(check) {
-        Some(nodes) => {
-            format!("the override of `{check}` covers only `{}`", Vec::from_iter(nodes).join(", "))
-        }
+        Some(nodes) => describe_scope(check, nodes),
         None => format!(
             "WARNING: the override of `{check}` lists no node, so it covers all: this check stops \
              no bad version"
@@ -153,4 +151,16 @@ pub(super) fn coverage_notes(plan: &Plan) -> Vec<String> {
             .to_owned()
     });
     checks.map(describe).chain(feeds).collect()
+}
+
+/// Says what each override covers that is limited to some nodes or findings.
+pub(crate) fn scope_notes(plan: &Plan) -> impl Iterator<Item = String> {
+    plan.overrides.iter().filter_map(|Override { gate, .. }| {
+        let scope = plan.override_scope(gate.as_str()).filter(|it| !it.is_empty())?;
+        Some(describe_scope(gate.as_str(), scope))
+    })
+}
+
+fn describe_scope(check: &str, scope: BTreeSet<String>) -> String {
+    format!("the override of `{check}` covers only `{}`", Vec::from_iter(scope).join(", "))
 }

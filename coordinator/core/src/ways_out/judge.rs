@@ -106,8 +106,10 @@ impl Judge<'_> {
         way.blockers = obstacles;
         way.edits_note = edits_note;
         // A note that appears during the question for this way has it asked again.
-        let chosen = plan.iter().filter(|_| self.request.probe == Some(kind));
-        way.notes.extend(chosen.flat_map(plan::notes::changed_setting_notes));
+        if let Some(plan) = plan.filter(|_| self.request.probe == Some(kind)) {
+            way.notes.extend(plan::notes::changed_setting_notes(&plan));
+            way.notes.extend(plan::overrides::scope_notes(&plan));
+        }
 
         self.record_findings(&findings, target, &mut way);
         way
