@@ -231,11 +231,12 @@ async fn run_round(
     let clock = track_clock(ctx, windows, last_clock).await?;
 
     let started_at = Instant::now();
-    let state = ctx.store.state();
-    let openings = windows.refresh_if_stale(&state);
+    let openings = windows.refresh_if_stale(&ctx.store.state());
     let look_interval = ctx.config.look_interval;
-    let (Actions { commands, requests: desired, waiting }, intervals) =
+    let (Actions { commands, requests: desired, waiting }, intervals, state) =
         ctx.view.update_silently(|view| {
+            // With a state that is older than the facts, a permitted stop would look like an outage.
+            let state = ctx.store.state();
             let now = monotonic_ms();
             windows::update_view(view, clock, openings);
             view.limits = ctx.config.site_limits();
@@ -247,7 +248,7 @@ async fn run_round(
             let pace = plan_probe_pace(&state, view, &mut decision, now, look_interval);
             let scans = known_scans(view, &decision.requests);
             let intervals = ProbeInterval { look_interval, pace, scans };
-            (decision, intervals)
+            (decision, intervals, state)
         });
     if !waiting.is_empty() {
         tracing::trace!(?waiting, "waiting");

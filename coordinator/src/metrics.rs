@@ -133,8 +133,7 @@ fn gather(ctx: &CoordinatorContext, is_leader: bool) -> prometheus::Result<Strin
     }
 
     if is_leader {
-        let state = ctx.store.state();
-        let view = ctx.view.read(View::clone);
+        let (view, state) = (ctx.view.read(View::clone), ctx.store.state());
         let now_ms = monotonic_ms();
         gather_hosts(&mut out, &state, &view, now_ms)?;
         gather_version_mismatches(&mut out, ctx, &state, &view)?;

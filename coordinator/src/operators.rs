@@ -126,6 +126,9 @@ impl OperatorService {
         }
 
         let mut status = self.ctx.view.read(|view| {
+            // The state must not be older than the facts.
+            let state = self.ctx.store.state();
+            let rollout = state.rollouts.get(&rollout.id).unwrap_or(rollout);
             let live = (!stale).then(|| (view, monotonic_ms()));
             let mut status = lists::describe(&state, rollout, live, wall_ms());
             if let Some((view, now_ms)) = live {

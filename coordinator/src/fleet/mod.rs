@@ -412,8 +412,8 @@ pub(crate) async fn run(ctx: &Arc<CoordinatorContext>) {
             continue;
         }
 
-        let decision = ctx.view.read(|view| decide(&state, view, monotonic_ms()));
         drop(state);
+        let decision = ctx.view.read(|view| decide(&ctx.store.state(), view, monotonic_ms()));
         if !decision.commands.is_empty()
             && let Err(refusal) = ctx.store.propose_all(decision.commands).await
         {

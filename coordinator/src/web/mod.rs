@@ -218,7 +218,7 @@ impl WebService {
         let ctx = Arc::clone(ctx);
         let render = move || {
             // Copy the view, so that rendering never blocks a decision.
-            let (state, view) = (ctx.store.state(), ctx.view.read(View::clone));
+            let (view, state) = (ctx.view.read(View::clone), ctx.store.state());
             let page_ctx = PageContext {
                 ctx: &ctx,
                 state: &state,

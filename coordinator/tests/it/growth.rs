@@ -137,9 +137,11 @@ fn a_group_grows_hands_the_lead_over_shrinks_and_never_takes_a_removed_one_back(
     let site = GroupFixture::new();
     common::process(async {
         let (one, two, three) = site.three().await;
-        let seen = site.seen(one.port).await;
+        let seen = common::until_told("an answer of every member", async || {
+            Some(site.seen(one.port).await).filter(|it| it.coordinators.iter().all(|c| c.reached))
+        })
+        .await;
         assert_eq!(ids(&seen), [(1, true), (2, true), (3, true)]);
-        assert!(seen.coordinators.iter().all(|c| c.reached), "{seen:?}");
         // The same wish, and the same again as another wish: nothing changes, nothing fails.
         for request in ["add-2", "again"] {
             let add = CoordinatorsAction::Add;

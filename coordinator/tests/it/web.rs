@@ -455,10 +455,13 @@ fn metrics_are_for_viewers_and_have_what_the_rules_and_the_board_name() {
         }
         assert!(!all.contains("grayfin_canary"), "nobody has looked for lost rows");
         let (summary, _) = report(&lab, &id, "en").await;
-        let seconds = summary["hosts"][0]["downtime_ms"].as_f64().unwrap() / 1_000.0;
-        let sample = |it: &&str| it.starts_with("grayfin_rollout_host_downtime_seconds{");
-        let downtime = all.lines().find(sample).unwrap();
-        assert!(downtime.ends_with(&format!(r#"host="db1"}} {seconds}"#)), "{downtime}: {summary}");
+        for host in summary["hosts"].as_array().unwrap() {
+            let seconds = host["downtime_ms"].as_f64().unwrap() / 1_000.0;
+            // Only an outage that Grayfin has not caused would make it approximate.
+            let labels = format!(r#"accuracy="at_most",cluster="trade",host={}"#, host["host"]);
+            let line = format!("grayfin_rollout_host_downtime_seconds{{{labels}}} {seconds}");
+            assert!(all.lines().any(|it| it == line), "no {line} in {all}");
+        }
         let source = include_str!("../../src/metrics/table.rs");
         let shipped = [
             include_str!("../../../deploy/monitoring/alerts.yml"),

@@ -274,7 +274,7 @@ impl Lab {
     }
 
     /// The same with a limit. It also fails soon after a halt that no wanted status can have. The
-    /// lab may then run again, because load can cause a halt.
+    /// halt's code decides whether the lab may run again.
     pub(crate) async fn wait_status_within(
         &self,
         id: &str,
@@ -287,6 +287,7 @@ impl Lab {
         let outcome = wait::until(&goal, limit, || async {
             let status = self.rollout_status(id).await.map_err(|error| format!("{error:#}"))?;
             if wanted(&status) {
+                self.expect_halt(&status);
                 return Ok(Ok(status));
             }
             let text = summary(&status);

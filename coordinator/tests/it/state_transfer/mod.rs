@@ -12,6 +12,7 @@ use std::{
     path::PathBuf,
     process::{Child, Command, Stdio},
     sync::Arc,
+    time::Instant,
 };
 
 use grayfin_coordinator::raft::{FILE_NAME, Store, recover};
@@ -116,9 +117,18 @@ impl ProcessGroup {
         self.running.keys().copied().collect()
     }
 
+    /// On a busy machine, a member that runs may miss the second that it has for an answer. A
+    /// command that has failed for this has changed nothing, and is typed again.
     fn grayfin(&self, args: &[&str]) -> Ran {
         let running: Vec<String> = self.ids().into_iter().map(|id| self.address(id)).collect();
-        cli::ran(cli::command(&self.pki, &running.join(","), args))
+        let deadline = Instant::now() + common::DEADLINE;
+        loop {
+            let ran = cli::ran(cli::command(&self.pki, &running.join(","), args));
+            let is_late = [&ran.out, &ran.err].iter().any(|it| it.contains("no answer within"));
+            if ran.code == 0 || !is_late || Instant::now() > deadline {
+                return ran;
+            }
+        }
     }
 
     /// Waits for a condition that says what is still wrong.

@@ -1,11 +1,14 @@
-//! Invariants of every lab, whatever else fails there: no hosts down together, no rows lost.
+//! Invariants of every lab, whatever else fails there: no hosts down together, no rows lost, no false halt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use grayfin_types::rollout::RolloutStatus;
+use grayfin_types::{
+    Code, RolloutId,
+    rollout::{RolloutState, RolloutStatus},
+};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 
@@ -13,10 +16,20 @@ use super::{Lab, Target};
 use crate::hostns::Isolation;
 use crate::observer::Report;
 use crate::relay::Mode;
-use crate::wait;
+use crate::{suite, wait};
 
 /// For coordinators that a test has ended or cut off to come back and to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(120);
+
+/// The halts that a starved machine causes: a step or a permit takes too long, or a probe gets no answer in time. Any
+/// other one that a lab has not waited for fails it for good.
+const STARVATION_HALTS: [Code; 4] =
+    [Code::StepTimeout, Code::NoPermit, Code::FactUnknown, Code::FactStale];
+
+/// Why a rollout is halted.
+fn halt_code(status: &RolloutStatus) -> Option<Code> {
+    Some(status.waiting.first().filter(|_| status.state == RolloutState::Halted)?.code)
+}
 
 /// What a lab records to check these invariants.
 #[derive(Debug, Default)]
@@ -27,6 +40,8 @@ pub(super) struct SafetyLog {
     disturbed: Mutex<BTreeSet<String>>,
     /// A test deletes acknowledged rows itself.
     deletes_rows: AtomicBool,
+    /// The halts that a test has waited for.
+    expected_halts: Mutex<Vec<(RolloutId, Code)>>,
 }
 
 impl SafetyLog {
@@ -38,6 +53,12 @@ impl SafetyLog {
     /// Records that the test took nodes of this host down, or makes them fail.
     pub(super) fn record_disruption(&self, host: &str) {
         self.disturbed.lock().insert(host.to_owned());
+    }
+
+    /// Whether neither the test nor a starved machine explains a halt.
+    fn is_false_halt(&self, rollout: &RolloutId, code: Code) -> bool {
+        !STARVATION_HALTS.contains(&code)
+            && !self.expected_halts.lock().contains(&(rollout.clone(), code))
     }
 
     /// Hosts that were down together although the test disturbed neither.
@@ -74,13 +95,19 @@ impl Lab {
         self.memory.deletes_rows.store(true, Ordering::Relaxed);
     }
 
+    /// Records that the test has waited for this status, so that its halt, if any, is no false one.
+    pub(crate) fn expect_halt(&self, status: &RolloutStatus) {
+        let halt = halt_code(status).map(|code| (status.id.clone(), code));
+        self.memory.expected_halts.lock().extend(halt);
+    }
+
     /// Describes a violation that no overloaded machine excuses. If the coordinators cannot be queried for lost rows, a
     /// loss cannot be ruled out.
     pub(crate) async fn safety_violation(&self) -> Option<String> {
         if let Some(together) = self.memory.overlapping_downtime() {
             return Some(together);
         }
-        if self.options().no_grayfin || self.memory.deletes_rows.load(Ordering::Relaxed) {
+        if self.options().no_grayfin {
             return None;
         }
         self.restore_coordinators().await;
@@ -90,8 +117,15 @@ impl Lab {
         });
         match asked.await {
             Ok(rollouts) => {
-                let lost = rollouts.iter().find(|rollout| rollout.canary.lost > 0)?;
-                Some(format!("{} acknowledged rows are lost", lost.canary.lost))
+                let may_lose_rows = self.memory.deletes_rows.load(Ordering::Relaxed);
+                let lost = rollouts.iter().find(|it| it.canary.lost > 0 && !may_lose_rows);
+                if let Some(lost) = lost {
+                    return Some(format!("{} acknowledged rows are lost", lost.canary.lost));
+                }
+                let halted = rollouts.iter().find(|it| {
+                    halt_code(it).is_some_and(|code| self.memory.is_false_halt(&it.id, code))
+                })?;
+                Some(format!("a halt that nothing explains: {}", suite::summary(halted)))
             }
             Err(error) => Some(format!("whether rows are lost is unknown: {error:#}")),
         }
@@ -151,5 +185,17 @@ mod tests {
         assert_eq!(memory.overlapping_downtime().unwrap(), "`h1` and `h2` were down together");
         memory.record_disruption("h2");
         assert_eq!(memory.overlapping_downtime(), None);
+    }
+
+    #[test]
+    fn a_halt_is_false_unless_the_test_has_waited_for_it_or_a_starved_machine_causes_it() {
+        let memory = SafetyLog::default();
+        let [first, second] = ["r1", "r2"].map(|id| RolloutId::new(id).unwrap());
+        memory.expected_halts.lock().push((first.clone(), Code::NodeExited));
+
+        assert!(!memory.is_false_halt(&first, Code::NodeExited));
+        assert!(memory.is_false_halt(&first, Code::NotServing));
+        assert!(memory.is_false_halt(&second, Code::NodeExited));
+        assert!(!memory.is_false_halt(&second, Code::StepTimeout));
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! CI runs one for each processor, the suite three for two. A lab whose failure an overloaded machine can explain (a missed
 //! deadline, an extra election, an address in use) is retried once after the others. No other failure is retried, nor a
-//! panic in the log of a host agent or a coordinator. The suite runs every part, and lists all failures at its end. A lab
+//! panic in the log of a host agent or a coordinator, nor a halt that the lab has not waited for, unless a starved machine
+//! causes its code. The suite runs every part, and lists all failures at its end. A lab
 //! that cannot run on this machine has shown nothing, so that fails the suite too.
 
 mod ignored;
@@ -88,8 +89,9 @@ struct Summary {
 
 impl Summary {
     fn record(&mut self, run: &LabRun) {
-        if run.failed.is_some() {
-            self.failed.push(format!("{}: {}", run.name, run.log.display()));
+        if let Some(Verdict::Late(why) | Verdict::Wrong(why)) = &run.failed {
+            // Whoever reads only the end of a CI log has no access to the file.
+            self.failed.push(format!("{}: {}; see {}", run.name, one_line(why), run.log.display()));
         } else if run.skipped.is_some() {
             self.skipped.push(run.name.clone());
         } else {

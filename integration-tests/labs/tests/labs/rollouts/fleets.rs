@@ -11,7 +11,6 @@ use grayfin_types::fleet::{
 use jiff::Timestamp;
 use lab_harness::observer::{Observer, Report, Span};
 use lab_harness::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use lab_harness::verdict::MaybeFlaky;
 use lab_harness::{Lab, Options, wait};
 use standin::config::Role;
 use standin::faults::Kind;
@@ -99,14 +98,16 @@ async fn ensure_calendar_is_explained(lab: &Lab, cluster: &str) -> anyhow::Resul
     .await
 }
 
-/// Declares a window that is open now and closes in a moment, and returns when that is and when the next one
-/// opens: late enough for a host to be done before.
-async fn close_soon(lab: &Lab) -> anyhow::Result<(Timestamp, Timestamp)> {
-    let now = Timestamp::now();
-    let minute = |at: Timestamp| at.as_second().div_euclid(60);
-    let first = Timestamp::from_second((minute(now) - 1) * 60)?;
-    let closes = Timestamp::from_second(now.as_second() + 5)?;
-    let opens = Timestamp::from_second((minute(now) + 3) * 60)?;
+/// Declares a window that is open until `closes`, and another from the minute that begins in about `opens_in_s`. Returns
+/// when that one opens.
+async fn declare_windows(
+    lab: &Lab,
+    closes: Timestamp,
+    opens_in_s: i64,
+) -> anyhow::Result<Timestamp> {
+    let minute = |seconds: i64| Timestamp::from_second(seconds.div_euclid(60) * 60);
+    let first = minute(closes.as_second() - 65)?;
+    let opens = minute(Timestamp::now().as_second() + opens_in_s)?;
     let window = |at: Timestamp, seconds: i64| {
         let start = at.strftime("%H:%M");
         format!("{{ zone = \"UTC\", start = \"{start}\", duration = \"{seconds}s\" }}")
@@ -122,7 +123,7 @@ async fn close_soon(lab: &Lab) -> anyhow::Result<(Timestamp, Timestamp)> {
     let done = lab.cli(&["fleet", "apply", &file.display().to_string()]).await?;
     ensure!(done.code == Some(0), "{text}{}", suite::combined_output(&done));
     suite::print_line(&done.out);
-    Ok((closes, opens))
+    Ok(opens)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +138,8 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
 
         // The window closes while the host is down: it is brought up whatever the clock says.
         lab.wait_agent_stopped(host).await?;
-        let (closes, opens) = close_soon(lab).await?;
+        let closes = Timestamp::from_second(Timestamp::now().as_second() + 5)?;
+        declare_windows(lab, closes, 3_600).await?;
         wait::until_true("the window to close", NOTICE_LIMIT, || async {
             Timestamp::now() >= closes
         })
@@ -150,16 +152,13 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
         wait_fleet_rollout(lab, "to wait for the next window after one host", waits).await?;
         let said = shown(lab, "status").await?;
         ensure!(said.contains("no maintenance window is open"), "{said}");
-        if Timestamp::now() >= opens {
-            let text = "the host took until the next window: this proves nothing";
-            return Err(MaybeFlaky(text.to_owned()).into());
-        }
         // The second cluster is not to stand still at the same place.
         lab.restart_agent(host).await?;
 
         ensure_calendar_is_explained(lab, second).await?;
 
-        // Nobody does anything, and it continues.
+        // Only now is it known how long the host has taken. It continues when the time has come.
+        let opens = declare_windows(lab, closes, 70).await?;
         let seen = ensure_succeeded(lab, observer).await?;
         let opened_ms = u64::try_from(opens.duration_since(began_at).as_millis())?;
         let early = |name: &str| {
