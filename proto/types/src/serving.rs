@@ -19,6 +19,14 @@ const MEMORY_FACTOR: u64 = 3;
 /// The least and the most time for which they are remembered.
 const MEMORY_MS: (u64, u64) = (10_000, 60_000);
 
+/// For how long failures of this duration are remembered.
+pub fn memory_ms(failed_ms: u64) -> u64 {
+    failed_ms.saturating_mul(MEMORY_FACTOR).clamp(MEMORY_MS.0, MEMORY_MS.1)
+}
+
+/// A node that fails half of its calls may pass four in a row. So many show that it works.
+pub const SUCCESS_THRESHOLD: usize = 5;
+
 /// After this long without an acknowledgement, the canary's writer has failed.
 pub const ACK_TIMEOUT_MS: u64 = 10_000;
 
@@ -181,6 +189,8 @@ pub struct ProbeWindow {
     current: Option<CurrentStreak>,
     /// The streaks before it, with the time at which they are forgotten.
     earlier: Option<(u64, FailureStreak)>,
+    /// The successes since the last failure, and the time of the first.
+    recovery: (usize, u64),
 }
 
 #[derive(Debug, Clone)]
@@ -197,6 +207,10 @@ impl ProbeWindow {
             self.samples.pop_front();
         }
         self.samples.push_back(latency);
+
+        let (successes, since_ms) =
+            if self.current.is_some() { (0, now_ms) } else { self.recovery };
+        self.recovery = (successes.saturating_add(1), since_ms);
 
         let total = self.total_failures();
         match (self.current.take(), total) {
@@ -244,7 +258,10 @@ impl ProbeWindow {
     }
 
     fn forget_old_failures(&mut self, now_ms: u64) {
-        self.earlier.take_if(|(until_ms, _)| *until_ms <= now_ms);
+        let (successes, since_ms) = self.recovery;
+        let has_recovered =
+            successes >= SUCCESS_THRESHOLD || now_ms.saturating_sub(since_ms) >= MEMORY_MS.1;
+        self.earlier.take_if(|(until_ms, _)| has_recovered && *until_ms <= now_ms);
     }
 
     /// The remembered failures that are this node's own.

@@ -53,6 +53,12 @@ impl Applier<'_> {
         let notification =
             rollout_notification(rollout, event, rollout.halt.reason.as_ref(), self.at_ms);
         enqueue(&mut self.state.notifications.pending, notification);
+
+        // While an alarm's cause has paused, this says that all can wait. Its return is news then.
+        let alarm = self.state.alarms.get_mut(&rollout.cluster);
+        if let Some(alarm) = alarm.filter(|it| it.reasons.is_empty()) {
+            alarm.hosts.clear();
+        }
     }
 }
 

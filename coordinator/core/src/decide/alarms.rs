@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{ClusterId, Code, health::HealthLevel, reason::Reason};
+use grayfin_types::{ClusterId, Code, health::HealthLevel, reason::Reason, rule::rule_enforced};
 
 use crate::{
     decide::REASONS_MAX,
     gates::evidence::standing::is_watched,
     health::{
         self, Concern, Health,
-        clients::{ClientFailure, ClientFault},
+        clients::{ClientFailure, ClientFault, ProbeState, ServingNode},
         losses::{LossReview, is_healthy},
     },
     state::{
@@ -73,13 +73,40 @@ impl View {
                 has_work,
             );
             // Trouble prolongs the duty, or an outage that begins just before a rollout ends would
-            // raise no alarm.
-            if needs_duty || duty.has_trouble {
+            // raise no alarm. So does a fault that may come back.
+            let is_in_doubt = |row: &ServingNode<'_>| {
+                matches!(row.queries, ProbeState::Suspect | ProbeState::WorksAgain)
+            };
+            let may_relapse =
+                !duty.faulty_nodes.is_empty() || health.clients.nodes.iter().any(is_in_doubt);
+            if needs_duty || duty.has_trouble || may_relapse {
                 duties.insert(cluster.clone(), duty);
             }
         }
         self.duties = duties;
         self.unhealthy = unhealthy;
+    }
+}
+
+impl NodeTimer {
+    /// Counts the episodes of a node's failure, and notes when it has come back. Enough
+    /// failures for an alarm show that even if the probes have forgotten the earlier ones.
+    fn track_relapse(&mut self, failure: Option<ClientFailure>, now_ms: u64) {
+        let seen = failure.filter(|it| !it.evidence.is_remembered && it.fault != ClientFault::Slow);
+        self.episodes = self.episodes.saturating_add(u32::from(seen.is_some() && !self.is_failing));
+        self.is_failing = seen.is_some();
+
+        let Some(ClientFailure { fault, evidence, .. }) = seen.filter(|it| it.evidence.is_current)
+        else {
+            return;
+        };
+        let is_serious = matches!(fault, ClientFault::Hang { .. }) || self.failed_ms >= GRACE_MS;
+        if (self.episodes > 1 && is_serious)
+            || evidence.intermittent_ms > 0
+            || self.remembered_fault(now_ms).is_some()
+        {
+            self.relapse = Some((fault, now_ms));
+        }
     }
 }
 
@@ -102,7 +129,8 @@ impl Duty {
         self.has_trouble = has_trouble;
         let grace_ms = GRACE_MS.max(self.election_ms.saturating_add(ELECTION_LAG_MS));
         let has_cluster_trouble = may_not_serve || concerns.iter().any(|it| it.node.is_none());
-        let failed_before_exit_ms = self.time_faulty_nodes(health, now_ms);
+        let failed_before_exit_ms =
+            self.time_faulty_nodes(health, state.alarm_reasons(cluster), now_ms);
         self.trouble.backdate(failed_before_exit_ms, now_ms);
         let has_trouble_lasted = self.trouble.update(has_cluster_trouble, now_ms) >= grace_ms;
         let has_outage_lasted = self.outage.update(may_not_serve, now_ms) >= grace_ms;
@@ -143,12 +171,17 @@ impl Duty {
         }
 
         let is_open = !alarm.reasons.is_empty() || (stored_alarm.is_some() && !has_recovered);
-        self.alarm = is_open.then_some(alarm);
+        self.alarm = (is_open && rule_enforced("alarm-raised")).then_some(alarm);
     }
 
     /// Adds the time since the last tick to each node whose probes have failed throughout. Returns
     /// the time of a node that has failed until it exited: its exit gets no new grace.
-    fn time_faulty_nodes(&mut self, health: &Health<'_>, now_ms: u64) -> u64 {
+    fn time_faulty_nodes(
+        &mut self,
+        health: &Health<'_>,
+        alarm_reasons: &[Reason],
+        now_ms: u64,
+    ) -> u64 {
         let mut previous = std::mem::take(&mut self.faulty_nodes);
         for row in &health.clients.nodes {
             let pid = row.node.pid();
@@ -158,25 +191,37 @@ impl Duty {
             };
             let timer = previous.remove(row.alias()).filter(is_kept);
             let failure = row.failure.filter(|it| !it.is_excused);
-            let Some(mut timer) = timer.or_else(|| failure.map(|_| NodeTimer::default())) else {
+            // A coordinator that has led before may have seen it fail.
+            let has_alarm = alarm_reasons
+                .iter()
+                .any(|why| why.code == Code::ClientsAffected && why.is_about(row.alias()));
+            let earlier = NodeTimer { episodes: 1, failed_ms: GRACE_MS, ..NodeTimer::default() };
+            let new_timer = if has_alarm { earlier } else { NodeTimer::default() };
+            let Some(mut timer) = timer.or_else(|| failure.map(|_| new_timer)) else { continue };
+            timer.track_relapse(failure, now_ms);
+
+            // An election hides slowness. Its time counts if the node is still slow afterwards.
+            if failure.is_none() && timer.is_slow && health.clients.has_had_election {
+                self.faulty_nodes.insert(row.alias().clone(), timer);
                 continue;
-            };
+            }
+            let is_slow = failure.is_some_and(|it| it.fault == ClientFault::Slow);
+            if std::mem::replace(&mut timer.is_slow, is_slow) && !is_slow {
+                timer.counted_ms = None;
+            }
 
             let elapsed_ms =
                 timer.counted_ms.take().map_or(0, |at_ms| now_ms.saturating_sub(at_ms));
-            if let Some(ClientFailure { fault, evidence, .. }) = failure {
+            if let Some(ClientFailure { evidence, .. }) = failure {
                 (timer.pid, timer.faulty_ms) = (pid.or(timer.pid), now_ms);
                 if evidence.is_current {
-                    let total_ms = if fault == ClientFault::Slow {
-                        &mut timer.slow_ms
-                    } else {
-                        &mut timer.failed_ms
-                    };
+                    let total_ms = if is_slow { &mut timer.slow_ms } else { &mut timer.failed_ms };
                     *total_ms = total_ms.saturating_add(elapsed_ms);
                     timer.counted_ms = Some(now_ms);
                 }
                 // The probes have seen more: between two ticks, and before a failover.
                 timer.failed_ms = timer.failed_ms.max(evidence.intermittent_ms);
+                timer.slow_ms = timer.slow_ms.max(evidence.slow_ms);
             }
             self.faulty_nodes.insert(row.alias().clone(), timer);
         }

@@ -24,7 +24,7 @@ use crate::{
         code_policy::code_policy,
         commands::{Cmd, PermitDecision},
     },
-    view::View,
+    view::{View, cluster::ClusterView},
 };
 
 /// A host agent's request.
@@ -92,8 +92,15 @@ pub fn permit(state: &State, view: &View, request: &Request, now_ms: u64) -> Per
         reasons: reasons.clone(),
     });
 
-    let wait =
-        !reasons.is_empty() && reasons.iter().all(|why| is_transient(view, &request.cluster, why));
+    // A new leader learns of the replicas only some seconds after it has heard from their nodes.
+    let is_scan_premature =
+        view.clusters.get(&request.cluster).is_some_and(ClusterView::is_scan_premature);
+    let may_clear = |why: &Reason| {
+        is_transient(view, &request.cluster, why)
+            || (is_scan_premature
+                && matches!(why.code, Code::ReplicaAtRisk | Code::ReplicasMissing))
+    };
+    let wait = !reasons.is_empty() && reasons.iter().all(may_clear);
     Permit { allowed: reasons.is_empty(), reasons, wait, record: Some(record) }
 }
 

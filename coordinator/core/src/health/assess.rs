@@ -227,11 +227,12 @@ fn lost_group_majority(facts: &HealthFacts<'_>) -> Option<Symptom> {
 
 fn lost_chunk(facts: &HealthFacts<'_>) -> Option<Symptom> {
     let may_be_up = |node: &NodeAlias| !facts.state_of(node).is_down();
-    let placements = facts.chunks.into_iter().flat_map(|it| &it.placements);
+    let chunks = facts.chunks.filter(|_| !facts.is_scan_premature);
+    let placements = chunks.into_iter().flat_map(|it| &it.placements);
     let listed = placements
         .filter(|it| !it.current_on.iter().any(may_be_up))
         .map(|it| (&it.state, &it.example));
-    let groups = facts.chunks.into_iter().flat_map(|it| &it.others).flat_map(|it| &it.groups);
+    let groups = chunks.into_iter().flat_map(|it| &it.others).flat_map(|it| &it.groups);
     let counted = groups.filter(|it| it.replicas == 0).map(|it| (&it.state, &it.example));
 
     // A chunk in its first transaction has no copy yet.

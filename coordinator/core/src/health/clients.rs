@@ -4,7 +4,7 @@
 //! It starts from the nodes that run, not from the results that have come. A missing result is
 //! "not checked", and ends no failure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, Code, NodeAlias,
@@ -29,11 +29,16 @@ use crate::{
     view::View,
 };
 
+pub(crate) use crate::view::timers::ClientFault;
+
 /// Probes that failed in an election may be reported for this long after it.
 const ELECTION_ECHO_MS: u64 = 15_000;
 
 /// A node that is much slower than before fails its clients once a probe takes longer than this.
 const SLOW_US: u64 = 1_000_000;
+
+/// So many of a slow node's last nine probes were slow, one after the other.
+const SLOW_PROBES: u64 = 7;
 
 /// What the queries or the writes through a node show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,18 +70,6 @@ impl ProbeState {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClientFault {
-    /// Its process answers nobody. Clients leave a node only when its process has exited.
-    Hang {
-        pid: u32,
-    },
-    Queries,
-    Writes,
-    /// It is upgraded, and much slower than before.
-    Slow,
-}
-
 impl ClientFault {
     /// The probe that can end a failure with this code, if it is one of these.
     pub(super) fn of_record(record: &StandingFailure) -> Option<Self> {
@@ -104,6 +97,10 @@ pub(crate) struct FailureEvidence {
     pub(crate) is_current: bool,
     /// For how long in all its probes have failed on and off.
     pub(crate) intermittent_ms: u64,
+    /// The time that its slow probes have taken.
+    pub(crate) slow_ms: u64,
+    /// Only the node's timer knows that it fails on and off.
+    pub(crate) is_remembered: bool,
 }
 
 /// A row of the table: a data or compute node that has not exited.
@@ -131,9 +128,11 @@ impl<'a> ServingNode<'a> {
 
     pub(crate) fn describe(&self, fault: ClientFault) -> String {
         let node = self.alias();
-        let is_intermittent = matches!(self.probe(fault), Some(ProbeState::Intermittent { .. }));
+        let is_intermittent = matches!(self.probe(fault), Some(ProbeState::Intermittent { .. }))
+            || self.failure.is_some_and(|it| it.evidence.is_remembered);
         match (fault, is_intermittent) {
-            (ClientFault::Hang { .. }, _) => format!("`{node}` hangs, and so do its clients"),
+            (ClientFault::Hang { .. }, false) => format!("`{node}` hangs, and so do its clients"),
+            (ClientFault::Hang { .. }, true) => format!("`{node}` hangs on and off"),
             (ClientFault::Queries, false) => format!("queries through `{node}` fail"),
             (ClientFault::Queries, true) => format!("queries through `{node}` fail on and off"),
             (ClientFault::Writes, false) => format!("writes through `{node}` fail"),
@@ -162,6 +161,8 @@ pub(crate) struct ClientTable<'a> {
     pub(crate) nodes: Vec<ServingNode<'a>>,
     /// The failures to store, because nothing else would remember them while no probe runs.
     pub(crate) to_remember: FailingNodes,
+    /// An election goes on, or has just ended.
+    pub(crate) has_had_election: bool,
 }
 
 impl<'a> ClientTable<'a> {
@@ -178,7 +179,11 @@ impl<'a> ClientTable<'a> {
                 && node.state != NodeState::Exited
         });
 
-        let mut table = Self { nodes: Vec::new(), to_remember: judge.failures_across_restart() };
+        let mut table = Self {
+            nodes: Vec::new(),
+            to_remember: judge.failures_across_restart(),
+            has_had_election: judge.has_had_election,
+        };
         for node in workers {
             let row = judge.judge(node);
             let FailingNodes { queries, writes } = &mut table.to_remember;
@@ -220,7 +225,9 @@ struct NodeJudge<'a, 'f> {
     reads: Results<'a>,
     writes: Results<'a>,
     has_had_election: bool,
-    slow_nodes: BTreeSet<NodeAlias>,
+    /// With the time that their slow probes have taken.
+    slow_nodes: BTreeMap<NodeAlias, u64>,
+    now_ms: u64,
 }
 
 impl<'a, 'f> NodeJudge<'a, 'f> {
@@ -247,7 +254,18 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
         let reads = read_results(state, view, cluster, facts);
         let slow_nodes =
             input.as_ref().filter(|_| reads.is_ok()).map(slow_nodes).unwrap_or_default();
-        Self { state, view, cluster, facts, input, reads, writes, has_had_election, slow_nodes }
+        Self {
+            state,
+            view,
+            cluster,
+            facts,
+            input,
+            reads,
+            writes,
+            has_had_election,
+            slow_nodes,
+            now_ms,
+        }
     }
 
     fn judge(&self, node: &ObservedNode<'a>) -> ServingNode<'a> {
@@ -259,23 +277,33 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
             hang(node),
             queries.is_failing().then_some(ClientFault::Queries),
             writes.filter(|it| it.is_failing()).map(|_| ClientFault::Writes),
-            self.slow_nodes.contains(&node.spec.alias).then_some(ClientFault::Slow),
+            self.slow_nodes.contains_key(&node.spec.alias).then_some(ClientFault::Slow),
         ];
         let row = ServingNode { node: *node, queries, writes, failure: None };
-        let faults = faults.into_iter().flatten().filter(|it| self.reaches_clients(node, *it));
-        let failures = faults.map(|fault| ClientFailure {
+        let seen = faults.into_iter().flatten().map(|it| (it, self.evidence(&row, it)));
+        let remembered = self.remembered_fault(node).map(|fault| {
+            (fault, FailureEvidence { is_remembered: true, ..FailureEvidence::default() })
+        });
+        let faults = seen.chain(remembered).filter(|(fault, _)| self.reaches_clients(node, *fault));
+        let failures = faults.map(|(fault, evidence)| ClientFailure {
             fault,
             is_excused: self.is_excused(node, fault),
-            evidence: self.evidence(row.probe(fault)),
+            evidence,
         });
         let failure = failures.min_by_key(|it| (it.is_excused, !it.evidence.is_current));
         ServingNode { failure, ..row }
     }
 
+    fn remembered_fault(&self, node: &ObservedNode<'_>) -> Option<ClientFault> {
+        let timer = self.view.duties.get(self.cluster)?.faulty_nodes.get(&node.spec.alias)?;
+        timer.remembered_fault(self.now_ms).filter(|_| timer.pid == node.pid())
+    }
+
     /// A hang and slowness have no probe state, and are always current.
-    fn evidence(&self, probe: Option<ProbeState>) -> FailureEvidence {
-        let Some(probe) = probe else {
-            return FailureEvidence { is_current: true, intermittent_ms: 0 };
+    fn evidence(&self, row: &ServingNode<'_>, fault: ClientFault) -> FailureEvidence {
+        let Some(probe) = row.probe(fault) else {
+            let slow_ms = self.slow_nodes.get(row.alias()).copied().unwrap_or(0);
+            return FailureEvidence { is_current: true, slow_ms, ..FailureEvidence::default() };
         };
         let do_probes_rest =
             self.state.active_rollout(self.cluster).is_some_and(Rollout::do_probes_rest);
@@ -286,6 +314,7 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
             } else {
                 0
             },
+            ..FailureEvidence::default()
         }
     }
 
@@ -451,11 +480,14 @@ impl<'a, 'f> NodeJudge<'a, 'f> {
 }
 
 /// The upgraded nodes that the check `latency` finds slow, and whose probes take long.
-fn slow_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
-    let Ok(probes) = snapshot(input) else { return BTreeSet::new() };
+fn slow_nodes(input: &GateInput<'_>) -> BTreeMap<NodeAlias, u64> {
+    let Ok(probes) = snapshot(input) else { return BTreeMap::new() };
     let speeds = current_speeds(input, &probes).into_iter();
-    let is_slow = |speed: &Speed| matches!(speed, Speed::Slow { now_us, .. } if *now_us > SLOW_US);
-    speeds.filter(|(_, speed)| is_slow(speed)).map(|(node, _)| node.clone()).collect()
+    let slow = speeds.filter_map(|(node, speed)| {
+        let Speed::Slow { now_us, .. } = speed else { return None };
+        (now_us > SLOW_US).then(|| (node.clone(), now_us.saturating_mul(SLOW_PROBES) / 1_000))
+    });
+    slow.collect()
 }
 
 /// Its own host agent sees its process, and neither that nor the observer gets an answer.

@@ -20,7 +20,10 @@ use crate::{
         },
     },
     state::{Rollout, State},
-    view::{View, cluster::reads_cluster_nodes},
+    view::{
+        View,
+        cluster::{ClusterView, reads_cluster_nodes},
+    },
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +90,8 @@ pub(crate) struct HealthFacts<'a> {
     /// What the observer sees. An idle cluster has none.
     pub(crate) observed: Option<&'a ClusterFacts>,
     pub(super) chunks: Option<&'a ChunkFacts>,
+    /// A leader that was just elected has answered the scan, so it may lack replicas that exist.
+    pub(super) is_scan_premature: bool,
     /// How many chunks lacked copies before Grayfin stopped anything.
     pub(super) baseline_chunks: Option<u64>,
     /// What the canary shows. `None` if the cluster has had no rollout.
@@ -135,10 +140,12 @@ impl<'a> HealthFacts<'a> {
             .map(|it| GateInput::for_rollout(state, view, it, GatePhase::Grant, None, now_ms));
         let writes = input.and_then(|it| evidence::assess(&it, Aspect::ClusterWrites).pop());
 
+        let restarting_host = active.and_then(|it| view.restarting_host(it, now_ms));
         let reporting = hosts.iter().filter(|(_, facts)| facts.is_some() && observed.is_some());
         let cut_off_hosts = reporting
             .map(|(host, _)| *host)
-            .filter(|host| view.is_cut_off(host, cluster))
+            // The observer may have probed a restarted host just before its nodes came up.
+            .filter(|host| Some(*host) != restarting_host && view.is_cut_off(host, cluster))
             .collect();
 
         let mut facts = Self {
@@ -147,12 +154,13 @@ impl<'a> HealthFacts<'a> {
             nodes: BTreeMap::new(),
             observed,
             chunks: scan.map(|it| &*it.facts),
+            is_scan_premature: cluster_view.is_some_and(ClusterView::is_scan_premature),
             baseline_chunks: latest.and_then(count_baseline),
             writes: writes.map(|it| it.evidence),
             have_writes_timed_out: input.as_ref().is_some_and(have_writes_timed_out),
             failures: input.as_ref().map(urgent_failures).unwrap_or_default(),
             is_probed: view.duties.contains_key(cluster),
-            restarting_host: active.and_then(|it| view.restarting_host(it, now_ms)),
+            restarting_host,
             has_alarm: !state.alarm_reasons(cluster).is_empty(),
         };
         facts.add_local_nodes();

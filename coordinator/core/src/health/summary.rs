@@ -111,7 +111,7 @@ impl Health<'_> {
         } else if facts.chunks.is_none() && has_no_symptom {
             sentences.push("The replicas of the chunks are not scanned now.".to_owned());
         }
-        if self.facts.is_probed && has_no_symptom {
+        if self.facts.is_probed && (has_no_symptom || self.planned_write_pause().is_some()) {
             sentences.extend(self.describe_gaps());
         }
         sentences.join(" ")

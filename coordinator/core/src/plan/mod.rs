@@ -20,10 +20,11 @@ use grayfin_types::{
     known_problems::{Assessment, KnownRisk},
     memory::row_loss_digest,
     plan::{
-        AcceptedFinding, HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest,
-        PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
+        AcceptedFinding, CanarySpec, HostPlan, MaintenanceTurn, Override, Package, Plan,
+        PlanRequest, PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
     reason::{CheckDecision, CheckReport, Observed, Reason},
+    rule::rule_enforced,
     start_command::split_override,
     status_view::Preflight,
 };
@@ -511,7 +512,11 @@ fn assemble_plan(
         accepted_row_loss: row_loss::consent(input).map(Cow::into_owned),
         edits: input.kind.replaces_software().then(|| edited_files::plan_edits(input)),
         policy: input.policy.clone(),
-        canary: request.canary.clone(),
+        canary: if rule_enforced("canary-planned") {
+            request.canary.clone()
+        } else {
+            CanarySpec::Off
+        },
         pause_after: request.pause_after,
         point_of_no_return: if input.kind.is_restart() { "" } else { POINT_OF_NO_RETURN }
             .to_owned(),

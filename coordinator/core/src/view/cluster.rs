@@ -36,6 +36,10 @@ pub struct Observer {
 /// How long it takes until the end of an election is seen.
 const PROBE_LAG_MS: u64 = 3_000;
 
+/// `dfsChunkNodeHeartBeatTimeout` where nothing is set. A new leader has heard from every running
+/// node by then.
+const HEARTBEAT_TIMEOUT_MS: u64 = 8_000;
+
 /// A demand for probes from outside a rollout, as for a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdHocProbe {
@@ -78,6 +82,8 @@ pub struct ClusterView {
     pub votes: BTreeMap<NodeAlias, (NodeAlias, u64)>,
     /// When a probe last found no leader.
     pub leaderless_ms: Option<u64>,
+    /// When a probe last found a new leader.
+    pub elected_ms: Option<u64>,
     /// The last observer that was replaced because it saw no leader, until another one reaches it.
     pub blind_observer: Option<HostId>,
     /// When a probe last found chunks being recovered.
@@ -117,6 +123,8 @@ impl ClusterView {
         self.record_votes(&facts, now_ms);
         if facts.leader.known().is_none() {
             self.leaderless_ms = Some(now_ms);
+        } else {
+            self.track_new_leader(&mut facts, now_ms);
         }
 
         if facts.chunks.known().is_some() {
@@ -136,6 +144,38 @@ impl ClusterView {
             self.recovering_ms = Some(now_ms);
         }
         true
+    }
+
+    /// Notices an election. A new leader lists every node as down until its next heartbeat, and
+    /// such a list says nothing.
+    fn track_new_leader(&mut self, facts: &mut ClusterFacts, now_ms: u64) {
+        let mut nodes = facts.nodes.known().into_iter().flatten();
+        let has_unheard_nodes = nodes.any(|it| !it.up && it.answers == Observed::Known(true));
+        // The first probe can tell only by those nodes.
+        if self.facts.as_ref().map_or(has_unheard_nodes, |it| it.value.leader != facts.leader) {
+            self.elected_ms = Some(now_ms);
+        }
+        if has_unheard_nodes && self.was_leader_new(now_ms) {
+            facts.nodes =
+                Observed::Unknown("the new leader has not heard from every node yet".to_owned());
+        }
+    }
+
+    /// Whether the leader may have been too new at that time to know which nodes run, and what
+    /// replicas they have.
+    fn was_leader_new(&self, at_ms: u64) -> bool {
+        // The probe that has found it may have begun with its scan.
+        let is_after_election = self.elected_ms <= Some(at_ms.saturating_add(PROBE_LAG_MS));
+        is_after_election && self.leader_ready_ms().is_some_and(|ready_ms| at_ms < ready_ms)
+    }
+
+    /// From when the leader that was elected last knows every running node.
+    pub(crate) fn leader_ready_ms(&self) -> Option<u64> {
+        Some(self.elected_ms?.saturating_add(HEARTBEAT_TIMEOUT_MS))
+    }
+
+    pub(crate) fn is_scan_premature(&self) -> bool {
+        self.chunks.as_ref().is_some_and(|scan| self.was_leader_new(scan.scanned_ms))
     }
 
     pub(super) fn is_recovering(&self) -> bool {

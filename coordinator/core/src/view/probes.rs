@@ -8,6 +8,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::{CANARY_RATE, CanarySpec, PlanRequest, ReadProbe},
     rollout::{CanaryStatus, HostPhase, RolloutState},
+    rule::rule_enforced,
     serving::ACK_TIMEOUT_MS,
 };
 
@@ -93,11 +94,12 @@ impl View {
     pub(crate) fn may_query(&self, rollout: &Rollout) -> bool {
         let is_on_duty_without_writer = rollout.state == RolloutState::Halted
             || (rollout.halt.at_ms.is_some() && rollout.canary.epoch == 0);
-        self.has_canary_rows(rollout)
+        let has_table = self.has_canary_rows(rollout)
             || rollout.has_begun()
             || rollout.is_repairing()
             || rollout.plan.kind().is_turn()
-            || is_on_duty_without_writer
+            || is_on_duty_without_writer;
+        has_table && rule_enforced("nodes-probed")
     }
 
     /// Whether a row of this rollout's canary was acknowledged.

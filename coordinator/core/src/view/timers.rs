@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use grayfin_types::{HostId, NodeAlias, plan::Policy};
+use grayfin_types::{HostId, NodeAlias, plan::Policy, serving::memory_ms};
 
 use crate::state::{
     alarms::{Alarm, FailingNodes},
@@ -41,6 +41,19 @@ impl Stopwatch {
     }
 }
 
+/// How a running node fails its clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClientFault {
+    /// Its process answers nobody. Clients leave a node only when its process has exited.
+    Hang {
+        pid: u32,
+    },
+    Queries,
+    Writes,
+    /// It is upgraded, and much slower than before.
+    Slow,
+}
+
 /// For how long in all one process of a node has failed its clients. Pauses do not reset it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct NodeTimer {
@@ -51,6 +64,22 @@ pub(crate) struct NodeTimer {
     pub(crate) counted_ms: Option<u64>,
     /// The last tick at which it had a fault.
     pub(crate) faulty_ms: u64,
+    pub(crate) is_slow: bool,
+    /// A fault was seen at the last tick, and not only remembered.
+    pub(crate) is_failing: bool,
+    /// How often it has begun to fail.
+    pub(crate) episodes: u32,
+    /// A fault that has come back, and when it was last seen.
+    pub(crate) relapse: Option<(ClientFault, u64)>,
+}
+
+impl NodeTimer {
+    /// The fault of a node that fails on and off. Probes forget that when another host takes them
+    /// over, and without them a hang leaves no trace.
+    pub(crate) fn remembered_fault(&self, now_ms: u64) -> Option<ClientFault> {
+        let (fault, seen_ms) = self.relapse?;
+        (now_ms.saturating_sub(seen_ms) < memory_ms(self.failed_ms)).then_some(fault)
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

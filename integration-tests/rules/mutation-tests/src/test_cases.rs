@@ -22,6 +22,10 @@ const fn mutation_case(
     MutationCase { name, program, test, words }
 }
 
+/// Its judge is the oracle of the drawn nights.
+const FAILING_NODE: &str =
+    "health::drawn::regressions::a_failing_upgraded_node_holds_the_soak_and_wakes_somebody";
+
 /// All of them.
 pub const JUDGED: &[MutationCase] = &[
     mutation_case(
@@ -402,6 +406,10 @@ pub const JUDGED: &[MutationCase] = &[
         "new_version::writes::starting_again_halts_before_any_host_and_the_override_continues",
         "never: halted",
     ),
+    mutation_case("s7-no-alarm", "cores/coordinator", FAILING_NODE, "NobodyIsWoken"),
+    mutation_case("s7-no-probes", "cores/coordinator", FAILING_NODE, "SoakPasses"),
+    mutation_case("s7-no-canary", "cores/coordinator", FAILING_NODE, "SoakPasses"),
+    mutation_case("s7-soak-ignores-failures", "cores/coordinator", FAILING_NODE, "SoakPasses"),
     mutation_case(
         "s3-exit-ends-reboot-turn",
         "cores/coordinator",

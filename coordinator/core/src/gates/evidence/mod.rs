@@ -12,11 +12,11 @@ pub(crate) mod subscriptions;
 pub(crate) mod writes;
 
 use grayfin_types::{
-    NodeAlias,
+    Code, NodeAlias, Remedy,
     caveats::{Caveats, SkipReason},
     reason::{CheckReport, Reason},
     rollout::RolloutState,
-    serving::ProbeResults,
+    serving::{ProbeResults, SUCCESS_THRESHOLD},
 };
 
 use crate::{
@@ -167,18 +167,33 @@ fn verdict_due_ms(input: &GateInput<'_>) -> Option<u64> {
 }
 
 /// A soak must not end between two failures of a fault that comes and goes. So it lasts until a
-/// node's failure is confirmed or forgotten.
+/// node has passed some probes, and until its failure is confirmed or forgotten.
 fn suspect_at_soak_end(
     input: &GateInput<'_>,
     gate: Gate,
     node: &NodeAlias,
     results: &ProbeResults,
 ) -> Option<EvidenceState> {
-    let has_failed = results.failed_recently || results.failure.is_some();
-    (has_failed && results.failing().is_none() && soak_end_ms(input).is_some()).then(|| {
-        let evidence = "a recent probe has failed, so it is probed for longer".to_owned();
-        EvidenceState::Suspect(probing_reason(input, gate, node.as_str(), evidence))
-    })
+    soak_end_ms(input).filter(|_| results.failing().is_none())?;
+    let why = if has_just_failed(results) {
+        recent_failure(input, gate, node)
+    } else if (1..SUCCESS_THRESHOLD).contains(&results.successes) {
+        let remedy = Remedy::automatic("it continues automatically within seconds");
+        Reason::new(Code::Soaking, node.as_str(), "it must pass a few more probes", remedy)
+    } else {
+        return None;
+    };
+    Some(EvidenceState::Suspect(why))
+}
+
+/// Whether a failure is neither confirmed nor forgotten.
+fn has_just_failed(results: &ProbeResults) -> bool {
+    (results.failed_recently || results.failure.is_some()) && results.failing().is_none()
+}
+
+fn recent_failure(input: &GateInput<'_>, gate: Gate, node: &NodeAlias) -> Reason {
+    let evidence = "a recent probe has failed, so it is probed for longer".to_owned();
+    probing_reason(input, gate, node.as_str(), evidence)
 }
 
 /// The same as [`assess`], but `--override canary` excuses a canary that does not write.

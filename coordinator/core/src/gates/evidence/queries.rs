@@ -6,8 +6,10 @@ use grayfin_types::{
 
 use crate::{
     gates::{
-        Gate, GateInput,
-        evidence::{EvidenceState, Outcome, Reaction, suspect_at_soak_end},
+        Gate, GateInput, GatePhase,
+        evidence::{
+            EvidenceState, Outcome, Reaction, has_just_failed, recent_failure, suspect_at_soak_end,
+        },
         new_version::serving::{
             ProbedNode, Skipped, failure_remedy, has_lasted, holds_back, probed_nodes,
             probing_reason,
@@ -46,6 +48,12 @@ pub(super) fn assess<'a>(input: &GateInput<'a>) -> Result<Vec<Outcome<'a>>, Skip
 }
 
 fn suspect(input: &GateInput<'_>, node: &ProbedNode<'_>) -> Option<EvidenceState> {
+    // A confirmed failure of an old node lets the soak end. One good answer must not free the next host.
+    let is_between_hosts =
+        input.phase == GatePhase::Grant && input.rollout.is_some_and(Rollout::has_begun);
+    if is_between_hosts && has_just_failed(node.now) {
+        return Some(EvidenceState::Pending(recent_failure(input, Gate::Serves, node.alias)));
+    }
     suspect_at_soak_end(input, Gate::Serves, node.alias, node.now)
 }
 

@@ -163,8 +163,9 @@ pub(in crate::gates) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak
     let Some(rollout) = input.rollout else { return true };
     let since_ms = input.view.stages.get(&rollout.id).map_or(input.now_ms, |stage| stage.at_ms);
     // Without a leader every node fails, and none is to blame.
-    let leaderless_ms = input.view.clusters.get(input.cluster).and_then(|it| it.leaderless_ms);
-    let since_ms = since_ms.max(leaderless_ms.unwrap_or(0));
+    let cluster_view = input.view.clusters.get(input.cluster);
+    let election_end_ms = cluster_view.and_then(|it| it.leaderless_ms.max(it.leader_ready_ms()));
+    let since_ms = since_ms.max(election_end_ms.unwrap_or(0));
     let lasted_ms = streak.lasted_ms.min(input.now_ms.saturating_sub(since_ms));
     !streak.has_paused && lasted_ms >= input.policy.soak_ms.clamp(FAILING_MS.0, FAILING_MS.1)
 }

@@ -20,6 +20,49 @@ fn a_successful_rollout_with_an_election_notifies_only_its_end() {
 }
 
 #[test]
+fn a_new_leader_that_has_not_heard_from_the_nodes_yet_is_no_outage() {
+    let mut site = HealthSite::new(Situation::Staging);
+    site.world.look_ms = 1_000;
+    while site.world.rollout_state() != Some(RolloutState::Succeeded) {
+        site.wait(1);
+        let (impact, screen) = (site.world.impact(), site.world.screen());
+        assert!(!impact.urgent && !impact.serves.contains("may be unavailable"), "{impact:?}");
+        assert!(screen.hosts.iter().all(|it| !it.step.contains("is down")), "{screen:?}");
+    }
+    assert_eq!(site.world.model.elections, 1);
+}
+
+#[test]
+fn a_new_leader_makes_no_check_ask_for_a_node_to_be_started() {
+    let mut site = HealthSite::new(Situation::Soak);
+    site.wait(20);
+    site.world.look_ms = 1_000;
+    site.world.model.leader = None;
+    site.world.model.elect_at = Some(site.world.now_ms + 8_000);
+    for _ in 0..30 {
+        site.wait(1);
+        let waits = site.world.screen().waits;
+        assert!(waits.iter().all(|it| it.code != Code::NodeDown), "{waits:?}");
+    }
+}
+
+#[test]
+fn a_host_that_has_started_between_two_probes_is_not_called_cut_off() {
+    for offset_s in 0..5 {
+        let mut site = HealthSite::new(Situation::Staging);
+        site.world.until_at_work(2);
+        site.agent(2).stalls = true;
+        site.wait(offset_s);
+        site.agent(2).stalls = false;
+        for _ in 0..30 {
+            site.wait(1);
+            let impact = site.world.impact();
+            assert!(!impact.serves.contains("cut off"), "{impact:?}");
+        }
+    }
+}
+
+#[test]
 fn an_election_and_restarts_of_grayfin_raise_no_alarm() {
     for situation in
         [Situation::Stopping, Situation::Pause, Situation::BetweenWindows, Situation::LeftDown]

@@ -126,6 +126,7 @@ pub(crate) fn production_world(mut world: World) -> World {
     world.look_ms = 5_000;
     world.agents.values_mut().for_each(|it| it.permit_ms = 30_000);
     world.model.election_ms = 16_000;
+    world.model.heartbeat_ms = 4_000;
     world.epoch_ms = Some(EPOCH_MS);
     world
 }

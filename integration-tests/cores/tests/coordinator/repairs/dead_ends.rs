@@ -31,7 +31,7 @@ use crate::{
         model::{Model, NEW, OLD, alias, cluster, host, version},
         probes::FAST,
         typing::{SECOND_FIX, type_command},
-        world::{Dice, World, request},
+        world::{Dice, EPOCH_MS, World, request},
     },
 };
 
@@ -74,6 +74,8 @@ impl Scenario {
         // Two of three hosts would be a lost majority.
         let mut world = World::new(if numbers.len() == 2 { 5 } else { 3 });
         world.twice = dice.roll(2) * 20;
+        // The ways out date the failures of their abort by this clock.
+        world.epoch_ms = Some(EPOCH_MS);
         let nodes: Vec<NodeAlias> =
             numbers.iter().map(|it| alias(&format!("{role}{it}"))).collect();
         let (bad_versions, fixes) = if seed.is_multiple_of(2) {

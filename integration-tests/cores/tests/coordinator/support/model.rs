@@ -84,6 +84,11 @@ pub(crate) struct Model {
     pub(crate) leader: Option<NodeAlias>,
     pub(crate) elect_at: Option<u64>,
     pub(crate) election_ms: u64,
+    /// A new leader knows neither a node nor its replicas before that node's next heartbeat.
+    pub(crate) heartbeat_ms: u64,
+    heard_at: u64,
+    /// A data node that was started does not answer until the test lets it.
+    pub(crate) starts_slowly: bool,
     /// Every node does.
     pub(crate) refuses_writes: bool,
     /// Inserts get no answer, and so no error either.
@@ -167,6 +172,9 @@ impl Model {
             leader: Some(alias("ctl1")),
             elect_at: None,
             election_ms: 800,
+            heartbeat_ms: 0,
+            heard_at: 0,
+            starts_slowly: false,
             refuses_writes: false,
             writes_hang: false,
             cut_off: None,
@@ -209,10 +217,11 @@ impl Model {
     }
 
     pub(crate) fn set_up(&mut self, name: &NodeAlias, up: bool, now_ms: u64) {
-        let settings = self.settings;
+        let (settings, starts_slowly) = (self.settings, self.starts_slowly);
         let node = self.node_mut(name.as_str());
         node.up = up && !node.fails_in.contains(&node.version);
-        (node.answers, node.hangs) = (node.up, false);
+        node.hangs = node.up && starts_slowly && node.spec.role == NodeRole::DataNode;
+        node.answers = node.up && !node.hangs;
         if up {
             node.start_ticks += 1;
             node.settings = settings;
@@ -262,6 +271,7 @@ impl Model {
             let winner = self.controllers().find(|it| it.up).map(|it| it.spec.alias.clone());
             self.leader = winner;
             self.elect_at = None;
+            self.heard_at = now_ms + self.heartbeat_ms;
             self.elections += 1;
         }
     }
@@ -303,7 +313,8 @@ impl Model {
         let mut groups: BTreeMap<(String, Vec<NodeAlias>), (u64, String, u32)> = BTreeMap::new();
         let mut unsettled = Vec::new();
         for chunk in &self.chunks {
-            let on: Vec<_> = chunk.current_on.iter().filter(|n| self.up(n)).cloned().collect();
+            let is_known = |node: &&NodeAlias| self.up(node) && now_ms >= self.heard_at;
+            let on: Vec<_> = chunk.current_on.iter().filter(is_known).cloned().collect();
             let replica_count = u32::try_from(on.len()).unwrap();
             let state = if recovering && chunk.state == "COMPLETE" {
                 "RECOVERING".to_owned()
@@ -361,6 +372,8 @@ impl Model {
             return ClusterFacts { probe_seq, ..fakes::cluster(&cluster(), from) };
         }
         let is_reached = |node: &Node| self.cut_off.as_ref() != Some(&node.host);
+        let is_heard =
+            |node: &Node| node.spec.role == NodeRole::Controller || now_ms >= self.heard_at;
         let leader = match &self.leader {
             Some(leader) => Observed::Known(leader.clone()),
             None => Observed::Unknown("no majority names a leader".to_owned()),
@@ -379,7 +392,7 @@ impl Model {
                     .map(|n| ClusterNode {
                         memory: None,
                         spec: n.spec.clone(),
-                        up: n.up && is_reached(n),
+                        up: n.up && is_reached(n) && is_heard(n),
                         answers: Observed::Known(n.answers && is_reached(n)),
                         version: Observed::Known(n.version.clone()),
                     })

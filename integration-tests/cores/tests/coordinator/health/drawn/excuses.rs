@@ -1,214 +1,107 @@
-//! What the two rules leave open: who is not woken, what ends an alarm, and what is blamed.
+//! The documented limits for which the oracle does not hold Grayfin to a rule.
 
-use grayfin_coordinator_core::{fleet, state::commands::ControlAction};
-use grayfin_types::{
-    Code, health::HealthLevel, notifications::NotificationKind, rollout::RolloutState,
-};
-
-use super::{
-    night::{Activity, Course, Fault, FaultKind, Night},
-    site::DrawnSite,
-};
-use crate::{
-    repairs::failures::records,
-    support::{
-        model::{alias, cluster, host},
-        world::World,
-    },
-};
-
-const LONG_PAUSE: Course = Course::Paused { at_s: 100, for_s: 900 };
-
-fn site_with(night: Night, faults: &[(FaultKind, &'static str, u64)]) -> DrawnSite {
-    let faults = faults.iter().map(|&(kind, node, at_s)| Fault::steady(kind, node, at_s)).collect();
-    DrawnSite::new(Night { faults, ..night }, false)
+/// Each rests on a sentence of the manual. Without one, mend the product.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Excuse {
+    OffDuty,
+    BeingRestarted,
+    ProbesPaused,
+    FailedBefore,
+    CanaryOff,
+    TurnWritesNothing,
+    WaveWritesNothing,
+    NoWritesBetweenRollouts,
+    RareWrites,
+    RareQueries,
+    NoLatencyBaseline,
+    NoLatencyControl,
+    SlowWritesInRecovery,
+    NewCoordinator,
+    Election,
+    OldNodeRefusesWrites,
+    RestartMixesNoVersions,
+    UrgentAtOnce,
 }
 
-fn paused() -> Night {
-    Night { course: LONG_PAUSE, ..Night::calm(Activity::Upgrade) }
-}
-
-fn alarm_codes(site: &DrawnSite) -> Vec<Code> {
-    site.world.state.alarm_reasons(&cluster()).iter().map(|it| it.code).collect()
-}
-
-#[test]
-fn a_node_that_failed_before_the_rollout_is_named_and_wakes_nobody() {
-    for kind in [FaultKind::FailsQueries, FaultKind::RefusesWrites] {
-        let mut site = site_with(paused(), &[(kind, "node1", 0)]);
-        site.wait(400);
-
-        let impact = site.world.impact();
-        assert!(impact.serves.contains("Known already") && impact.serves.contains("`node1`"));
-        assert_eq!((impact.urgent, impact.health), (false, Some(HealthLevel::Degraded)));
-        assert_eq!(alarm_codes(&site), []);
-    }
-}
-
-#[test]
-fn a_node_that_has_recovered_since_the_first_host_is_no_longer_excused() {
-    for kind in [FaultKind::FailsQueries, FaultKind::RefusesWrites] {
-        let mut site = site_with(Night::calm(Activity::Upgrade), &[(kind, "node1", 0)]);
-        while site.world.held().is_none() {
-            site.wait(1);
-        }
-        let fault = site.night.faults.pop().unwrap();
-        while site.world.held() != Some(host(3)) {
-            site.wait(1);
-        }
-
-        site.world.control(ControlAction::Pause);
-        site.night.faults.push(fault);
-        site.wait(200);
-        assert_eq!(alarm_codes(&site), [Code::ClientsAffected], "{kind:?}");
-    }
-}
-
-#[test]
-fn an_old_node_that_fails_in_a_pause_wakes_once_and_its_recovery_is_told() {
-    for kind in [FaultKind::FailsQueries, FaultKind::RefusesWrites, FaultKind::Hangs] {
-        let mut site = site_with(paused(), &[(kind, "node1", 250)]);
-        site.wait(400);
-        assert_eq!(alarm_codes(&site), [Code::ClientsAffected], "{kind:?}");
-        assert_eq!(records(&site.world), (vec![], false));
-
-        site.night.faults.clear();
-        let node = site.world.model.node_mut("node1");
-        (node.answers, node.hangs) = (true, false);
-        site.wait(100);
-
-        let pending = &site.world.state.notifications.pending;
-        let alarms = pending.iter().filter(|it| it.text.contains("needs you now"));
-        assert_eq!(alarms.count(), 1, "{kind:?}: {pending:?}");
-        assert_eq!(pending.back().unwrap().event, NotificationKind::Resolved);
-        assert!(!site.world.impact().urgent);
-    }
-}
-
-#[test]
-fn refused_writes_are_not_forgotten_when_the_canary_ends() {
-    let mut site = site_with(paused(), &[(FaultKind::RefusesWrites, "node1", 250)]);
-    site.wait(400);
-    site.world.control(ControlAction::Abort);
-    site.wait(30);
-    site.world.restart_coordinator();
-    site.wait(300);
-
-    let impact = site.world.impact();
-    assert!(impact.urgent && impact.serves.contains("writes through `node1` fail"), "{impact:?}");
-    assert_eq!(alarm_codes(&site), [Code::ClientsAffected]);
-
-    site.world.control(ControlAction::MuteHost { host: host(1), cluster: None });
-    site.wait(100);
-    assert_eq!((alarm_codes(&site), site.world.impact().urgent), (vec![], false));
-}
-
-#[test]
-fn a_failure_stands_across_its_nodes_restart_until_a_probe_passes() {
-    for kind in [FaultKind::FailsQueries, FaultKind::RefusesWrites] {
-        let night = Night { start_s: 20, ..Night::calm(Activity::Upgrade) };
-        let mut site = site_with(night, &[(kind, "node1", 0)]);
-        while site.world.held() != Some(host(1)) {
-            site.wait(1);
-        }
-
-        for second in 0..120 {
-            site.wait(1);
-            let impact = site.world.impact();
-            assert_ne!(
-                impact.health,
-                Some(HealthLevel::Serves),
-                "{kind:?}, {second} s: {impact:?}"
-            );
+impl Excuse {
+    /// The page in `docs`, and its words.
+    const fn source(self) -> (&'static str, &'static str) {
+        const HEALTH: &str = "operate/health.md";
+        const RULES: &str = "rules.md";
+        match self {
+            Self::OffDuty => (HEALTH, "Grayfin can wake you only while it is *on duty*"),
+            Self::BeingRestarted => (
+                RULES,
+                "A node that Grayfin or a turn stops or starts counts as failing its clients only \
+                 when it has joined, or when the step is overdue.",
+            ),
+            Self::ProbesPaused => {
+                (HEALTH, "These probes pause while a host agent works on a stopped host")
+            }
+            Self::FailedBefore => (HEALTH, "its queries or writes failed before the rollout began"),
+            Self::CanaryOff => {
+                ("operate/upgrade.md", "`--canary off` writes no test rows, and probes no node.")
+            }
+            Self::TurnWritesNothing => {
+                ("operate/other-tools.md", "A turn writes and creates nothing.")
+            }
+            Self::WaveWritesNothing => (
+                "operate/fleets.md",
+                "In a wave's soak, Grayfin queries its data and compute nodes every five minutes \
+                 and at the end, and writes nothing.",
+            ),
+            Self::NoWritesBetweenRollouts => {
+                (HEALTH, "afterwards, without test writes, while a host has failed")
+            }
+            Self::RareWrites => (
+                HEALTH,
+                "Rare probes may miss such a fault. In a pause or a halt, each node gets a write \
+                 every half minute",
+            ),
+            Self::RareQueries => (HEALTH, "In a wave's soak, it gets a query every five minutes."),
+            Self::NoLatencyBaseline => {
+                ("errors/GF0427.md", "more than five times its median from before its upgrade")
+            }
+            Self::NoLatencyControl => (
+                "operate/upgrade.md",
+                "no node is over five times slower than before, unless old nodes are too",
+            ),
+            Self::SlowWritesInRecovery => {
+                ("errors/GF0427.md", "during a recovery no node is blamed")
+            }
+            Self::Election => (
+                HEALTH,
+                "Grayfin adds up the time in which a node hangs or fails its probes, outside elections.",
+            ),
+            Self::NewCoordinator => (HEALTH, "a new leading coordinator lengthens that"),
+            Self::OldNodeRefusesWrites => {
+                (RULES, "An old node that refuses writes holds nothing back.")
+            }
+            Self::RestartMixesNoVersions => {
+                ("errors/GF0438.md", "an old node fails queries beside upgraded ones")
+            }
+            Self::UrgentAtOnce => (RULES, "A screen calls the cause of an alarm urgent at once."),
         }
     }
-}
 
-#[test]
-fn a_failure_that_an_election_may_explain_is_named_as_not_checked() {
-    let night = Night {
-        start_s: 100,
-        election_at_s: Some(129),
-        failover_at_s: Some(122),
-        ..Night::calm(Activity::Repair)
-    };
-    site_with(night, &[(FaultKind::RefusesWrites, "node2", 0)]).play().unwrap();
-}
-
-#[test]
-fn both_known_failures_of_a_node_are_named() {
-    let faults = [(FaultKind::FailsQueries, "node1", 0), (FaultKind::RefusesWrites, "node1", 250)];
-    let mut site = site_with(paused(), &faults);
-    site.wait(400);
-
-    let impact = site.world.impact();
-    assert!(impact.serves.contains("queries and writes through `node1` fail"), "{impact:?}");
-}
-
-#[test]
-fn an_exit_on_a_full_volume_holds_a_waves_soak_and_blames_no_version() {
-    let mut site = site_with(Night::calm(Activity::WaveSoak), &[(FaultKind::Exits, "node2", 100)]);
-    site.wait(95);
-    site.world.model.is_disk_full = true;
-    site.wait(100);
-    // Somebody makes room, and has not started the node yet.
-    site.world.model.is_disk_full = false;
-    site.wait(400);
-
-    let World { state, view, now_ms, .. } = &site.world;
-    let fleet_rollout = state.fleet.active().unwrap();
-    assert_eq!(fleet_rollout.version_failure, None);
-    let status = fleet::fleet_rollout_status(state, view, fleet_rollout, *now_ms);
-    assert!(status.text.contains("does not run, and a volume of its host was full"), "{status:?}");
-    assert!(!site.has_next_wave_begun());
-
-    site.world.model.set_up(&alias("node2"), true, site.world.now_ms);
-    site.wait(60);
-    assert!(site.has_next_wave_begun());
-}
-
-#[test]
-fn an_exit_on_a_full_volume_blames_no_version() {
-    for is_disk_full in [false, true] {
-        let mut site = site_with(paused(), &[(FaultKind::Exits, "node2", 250)]);
-        site.wait(245);
-        site.world.model.is_disk_full = is_disk_full;
-        site.wait(60);
-
-        let halt = site.world.until_halted();
-        assert_eq!(halt.evidence.contains("is full"), is_disk_full, "{halt:?}");
-        site.world.abort();
-        assert_eq!(records(&site.world), (vec![host(2)], !is_disk_full));
+    /// Whether the screen must then name the failure, or say that nothing looks for it.
+    pub(super) const fn must_be_shown(self) -> bool {
+        matches!(
+            self,
+            Self::ProbesPaused
+                | Self::FailedBefore
+                | Self::CanaryOff
+                | Self::TurnWritesNothing
+                | Self::NoWritesBetweenRollouts
+        )
     }
-}
 
-#[test]
-fn without_a_canary_a_turn_goes_on_and_says_what_is_not_checked() {
-    let night = Night { has_canary: false, ..Night::calm(Activity::Turn) };
-    let mut site = site_with(night, &[(FaultKind::FailsQueries, "node1", 0)]);
-    site.wait(15);
-    let impact = site.world.impact();
-    assert!(impact.serves.contains("Queries are not checked"), "{impact:?}");
-
-    site.wait(300);
-    assert_eq!(site.world.rollout_state(), Some(RolloutState::Succeeded));
-}
-
-#[test]
-fn a_waves_soak_names_the_node_that_holds_it_or_says_that_nothing_is_queried() {
-    for (has_canary, expected) in
-        [(true, "queries through `node1` fail"), (false, "queries are not checked")]
-    {
-        let night = Night { has_canary, ..Night::calm(Activity::WaveSoak) };
-        let mut site = site_with(night, &[(FaultKind::FailsQueries, "node1", 100)]);
-        site.wait(330);
-
-        let World { state, view, now_ms, .. } = &site.world;
-        let status =
-            fleet::fleet_rollout_status(state, view, state.fleet.active().unwrap(), *now_ms);
-        let text = serde_json::to_string(&status).unwrap();
-        assert!(text.contains(expected), "{text}");
-        site.wait(200);
-        assert_eq!(site.has_next_wave_begun(), !has_canary);
+    #[track_caller]
+    pub(super) fn assert_documented(self) {
+        let (page, words) = self.source();
+        let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
+        let text = std::fs::read_to_string(path).unwrap();
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        assert!(text.contains(words), "{self:?} is no excuse: {page} does not say `{words}`");
     }
 }

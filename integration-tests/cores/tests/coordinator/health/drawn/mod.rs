@@ -1,106 +1,99 @@
 //! Drawn nights: an activity, its course, and up to two faults, at any time and on any node.
 //! A fault stays, ends, or comes and goes.
 //!
-//! The oracle knows the faults, and uses none of the product's tables. `GRAYFIN_SEED=N` plays one
-//! night, and prints it.
+//! With `--nocapture`, a test prints how many nights were judged, and how many needed each excuse.
+//! `GRAYFIN_SEED=N` plays one night, and prints its script and its screens.
 
+mod alarms;
 mod excuses;
 mod intermittent;
 mod night;
 mod oracle;
+mod regressions;
 mod site;
 
-use std::{collections::BTreeMap, ops::Range, time::SystemTime};
+use std::{collections::BTreeMap, fmt::Debug, ops::Range, time::SystemTime};
 
 use self::{
-    night::{Activity, Course, Fault, FaultKind, Night},
-    oracle::{Finding, Violation},
+    excuses::Excuse,
+    night::Night,
+    oracle::{Coverage, Finding, Violation},
     site::DrawnSite,
 };
 
-fn play_all(seeds: Range<u64>) {
-    let only_seed = std::env::var("GRAYFIN_SEED").ok().map(|it| it.parse().unwrap());
-    let mut violations: BTreeMap<Finding, Vec<(u64, String)>> = BTreeMap::new();
-    for seed in only_seed.map_or(seeds, |seed| seed..seed + 1) {
-        let result = DrawnSite::new(Night::draw(seed), only_seed.is_some()).play();
-        if let Err(Violation { finding, evidence }) = result {
-            violations.entry(finding).or_default().push((seed, evidence));
+/// Fails with every finding. Returns the coverage of each night.
+fn play_all<K: Debug>(nights: impl Iterator<Item = (K, Night)>, is_traced: bool) -> Vec<Coverage> {
+    let mut violations: BTreeMap<Finding, Vec<(K, String)>> = BTreeMap::new();
+    let mut coverage = Vec::new();
+    for (key, night) in nights {
+        match DrawnSite::new(night, is_traced).play() {
+            Ok(covered) => coverage.push(covered),
+            Err(Violation { finding, evidence }) => {
+                violations.entry(finding).or_default().push((key, evidence));
+            }
         }
     }
 
     let mut report = Vec::new();
     for (finding, nights) in &violations {
-        let seeds = Vec::from_iter(nights.iter().map(|(seed, _)| seed));
-        report.push(format!("{finding:?}, {} nights: {seeds:?}\n  {}", seeds.len(), nights[0].1));
+        let keys = Vec::from_iter(nights.iter().map(|(key, _)| key));
+        report.push(format!("{finding:?}, {} nights: {keys:?}\n  {}", keys.len(), nights[0].1));
     }
-    assert!(report.is_empty(), "{}", report.join("\n"));
+    let summary = Summary::of(&coverage);
+    assert!(report.is_empty(), "{}\n{summary:?}", report.join("\n"));
+    summary.excuses.keys().for_each(|it| it.assert_documented());
+    coverage
+}
+
+/// Numbers of nights.
+#[derive(Debug, Default)]
+struct Summary {
+    played: usize,
+    with_lasting_fault: usize,
+    judged: usize,
+    excuses: BTreeMap<Excuse, usize>,
+}
+
+impl Summary {
+    fn of(nights: &[Coverage]) -> Self {
+        let mut summary = Self::default();
+        for night in nights {
+            summary.played += 1;
+            summary.with_lasting_fault += usize::from(night.has_lasting_fault);
+            summary.judged += usize::from(night.is_judged);
+            night.excuses.iter().for_each(|it| *summary.excuses.entry(*it).or_default() += 1);
+        }
+        summary
+    }
+}
+
+#[expect(clippy::print_stderr, reason = "for whoever runs it with `--nocapture`")]
+fn play_seeds(seeds: Range<u64>) {
+    let draw = |seed| (seed, Night::draw(seed));
+    if let Ok(seed) = std::env::var("GRAYFIN_SEED") {
+        play_all([seed.parse().unwrap()].into_iter().map(draw), true);
+        return;
+    }
+
+    let summary = Summary::of(&play_all(seeds.clone().map(draw), false));
+    eprintln!("seeds {seeds:?}: {summary:?}");
+    assert!(summary.judged * 3 >= summary.with_lasting_fault * 2, "too few nights are judged");
 }
 
 #[test]
-fn half_of_the_drawn_nights_keep_both_rules() {
-    play_all(0..250);
+fn half_of_the_drawn_nights_keep_the_rules() {
+    play_seeds(0..250);
 }
 
 /// Two tests use two processors.
 #[test]
-fn the_other_half_of_the_drawn_nights_keeps_both_rules() {
-    play_all(250..500);
+fn the_other_half_of_the_drawn_nights_keeps_the_rules() {
+    play_seeds(250..500);
 }
 
 #[test]
 #[ignore = "is never the same twice: `cargo lab suite --part fresh`"]
-fn new_nights_keep_both_rules() {
+fn new_nights_keep_the_rules() {
     let first = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000;
-    play_all(first..first + 1_000);
-}
-
-/// Nights that have misled an operator, and that a draw seldom hits. The order of hosts is db2,
-/// db3, db1, and db2 soaks from about second 110.
-#[test]
-fn the_named_nights_keep_both_rules() {
-    use FaultKind::{DoesNotStart, FailsQueries, Hangs, RefusesWrites};
-    let fault = Fault::steady;
-    let pause = Course::Paused { at_s: 100, for_s: 900 };
-    let nights = [
-        (Activity::Upgrade, Course::Running, vec![fault(Hangs, "node2", 120)]),
-        (
-            Activity::Upgrade,
-            Course::Running,
-            vec![fault(DoesNotStart, "node3", 0), fault(FailsQueries, "node2", 260)],
-        ),
-        (
-            Activity::Upgrade,
-            pause,
-            vec![fault(RefusesWrites, "node1", 200), fault(RefusesWrites, "node3", 200)],
-        ),
-        (Activity::Upgrade, Course::Halted { at_s: 120 }, vec![fault(RefusesWrites, "node2", 260)]),
-        (Activity::WaveSoak, Course::Running, vec![fault(FailsQueries, "node1", 0)]),
-        (
-            Activity::Turn,
-            Course::Running,
-            vec![fault(FailsQueries, "node1", 0), fault(FailsQueries, "node3", 0)],
-        ),
-    ];
-
-    for (activity, course, faults) in nights {
-        let night = Night { course, faults, ..Night::calm(activity) };
-        DrawnSite::new(night, false).play().unwrap();
-    }
-}
-
-#[test]
-fn no_soak_ends_between_two_failed_probes() {
-    let upgraded_node = [22, 227, 246, 260].map(|it| 1_799_546_471_000 + it);
-    let old_node = [1_799_547_642_526];
-    for seed in upgraded_node.into_iter().chain(old_node) {
-        DrawnSite::new(Night::draw(seed), false).play().unwrap();
-    }
-}
-
-#[test]
-fn an_election_in_a_halt_does_not_calm_the_screen_while_an_old_node_fails() {
-    let faults = vec![Fault::steady(FaultKind::FailsQueries, "compute3", 30)];
-    let calm = Night::calm(Activity::Repair);
-    let night = Night { faults, soak_s: 10, recovery_s: 45, election_at_s: Some(119), ..calm };
-    DrawnSite::new(night, false).play().unwrap();
+    play_seeds(first..first + 1_000);
 }

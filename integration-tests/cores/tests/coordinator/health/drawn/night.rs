@@ -104,6 +104,9 @@ pub(super) const SHORT_PAUSE_S: u64 = 90;
 
 const ELECTION_S: u64 = 16;
 
+/// Most faults would strike where no alarm is owed. One in so many of those is kept.
+const EXCUSED_ONE_IN: u64 = 16;
+
 const DATA_NODES: [&str; 3] = ["node1", "node2", "node3"];
 const WORKERS: [&str; 4] = ["node1", "node2", "node3", "compute3"];
 const NODES: [&str; 8] = ["node1", "node2", "node3", "compute3", "ctl1", "ctl2", "ctl3", "agent2"];
@@ -154,30 +157,66 @@ impl Night {
             _ => Course::Paused { at_s, for_s: pick(dice, &[SHORT_PAUSE_S, 900]) },
         };
 
-        let mut faults: Vec<Fault> = Vec::new();
-        for _ in 0..pick(dice, &[0, 1, 1, 1, 2, 2]) {
-            faults.push(Fault::draw(dice, duration_s, faults.first()));
-        }
-        faults.dedup_by_key(|it| (it.kind, it.node));
-        let election_at_s = (dice.roll(2) == 0).then(|| dice.roll(duration_s));
-        if let Some(election_at_s) = election_at_s
-            && let [fault @ Fault { rhythm: Rhythm::Once { .. }, .. }] = faults.as_mut_slice()
-        {
-            fault.at_s = election_at_s + ELECTION_S + dice.roll(3);
-        }
-        let has_load = faults.is_empty() && dice.roll(3) == 0;
-        Self {
-            activity,
+        let mut night = Self {
             course,
-            faults,
             has_canary: dice.roll(10) > 0,
             soak_s: pick(dice, &[10, 60]),
             start_s: pick(dice, &[0, 0, 20, 100]),
             recovery_s: pick(dice, &[0, 0, 45]),
-            election_at_s,
-            load_at_s: has_load.then(|| dice.roll(duration_s)),
+            election_at_s: (dice.roll(2) == 0).then(|| dice.roll(duration_s)),
             failover_at_s: (dice.roll(4) == 0).then(|| dice.roll(duration_s)),
+            ..Self::calm(activity)
+        };
+
+        for _ in 0..pick(dice, &[0, 1, 1, 1, 2, 2]) {
+            let fault = loop {
+                let fault = Fault::draw(dice, duration_s, night.faults.first());
+                if night.may_owe_alarm(&fault) || dice.roll(EXCUSED_ONE_IN) == 0 {
+                    break fault;
+                }
+            };
+            night.faults.push(fault);
         }
+        night.faults.dedup_by_key(|it| (it.kind, it.node));
+        if let Some(election_at_s) = night.election_at_s
+            && let [fault @ Fault { rhythm: Rhythm::Once { .. }, .. }] = night.faults.as_mut_slice()
+        {
+            fault.at_s = election_at_s + ELECTION_S + dice.roll(3);
+        }
+        let has_load = night.faults.is_empty() && dice.roll(3) == 0;
+        Self { load_at_s: has_load.then(|| dice.roll(duration_s)), ..night }
+    }
+
+    /// A guess that only weights the draw.
+    fn may_owe_alarm(&self, fault: &Fault) -> bool {
+        let host_s = self.start_s + self.recovery_s + self.soak_s + 15;
+        let (first_lock_s, duty_s) = match self.activity {
+            Activity::Upgrade => (90, 3 * host_s),
+            Activity::Restart => (20, 3 * host_s),
+            Activity::Repair | Activity::Rollback => (20, host_s),
+            Activity::Turn => (10, host_s + 45),
+            Activity::WaveSoak => (0, self.activity.duration_s()),
+        };
+        let end_s = match self.course {
+            Course::Aborted { at_s } => at_s.saturating_sub(60),
+            Course::Paused { at_s, .. } if at_s < first_lock_s => 0,
+            Course::Running | Course::Paused { .. } | Course::Halted { .. } => u64::MAX,
+        };
+
+        let is_wave = self.activity == Activity::WaveSoak;
+        let is_probed = match fault.kind {
+            FaultKind::Exits | FaultKind::DoesNotStart => true,
+            _ if is_wave && (fault.rhythm.is_intermittent() || !self.has_canary) => false,
+            FaultKind::Hangs => true,
+            FaultKind::FailsQueries => self.has_canary,
+            FaultKind::RefusesWrites => {
+                self.has_canary && !is_wave && self.activity != Activity::Turn
+            }
+            FaultKind::SlowQueries | FaultKind::SlowWrites => {
+                self.has_canary && fault.node != "node1" && self.activity != Activity::Repair
+            }
+        };
+        is_probed && (first_lock_s..end_s.min(first_lock_s + duty_s)).contains(&fault.at_s)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use grayfin_agent_core::host_sequence::Phase;
 use grayfin_coordinator_core::{
     Cmd, fleet,
     state::{
@@ -11,17 +12,18 @@ use grayfin_coordinator_core::{
     },
 };
 use grayfin_types::{
-    NodeAlias,
+    HostId, NodeAlias,
     fleet::{FleetConfig, RolloutOptions, Strategy, Wave},
+    host_sequence::SequenceState,
     ids::NodeRole,
     plan::{CanarySpec, MaintenanceTurn, PauseAfter, PlanRequest},
-    rollout::{HostPhase, RolloutState},
+    rollout::RolloutState,
     serving::Latency,
 };
 
 use super::{
     night::{Activity, Course, Fault, FaultKind, Night, Rhythm},
-    oracle::{Oracle, Violation},
+    oracle::{Coverage, Oracle, Violation},
 };
 use crate::{
     health::site::production_world,
@@ -59,6 +61,8 @@ pub(super) struct DrawnSite {
     pub(super) elapsed_s: u64,
     /// The nodes that have a process and do not answer yet, with the second from which they do.
     pub(super) starting: BTreeMap<NodeAlias, u64>,
+    /// The hosts that their host agents have brought up again in this night.
+    pub(super) upgraded_hosts: BTreeSet<HostId>,
     recovered_at_s: u64,
     lent_at_s: Option<u64>,
     is_traced: bool,
@@ -78,11 +82,13 @@ impl DrawnSite {
             world,
             elapsed_s: 0,
             starting: BTreeMap::new(),
+            upgraded_hosts: BTreeSet::new(),
             recovered_at_s: 0,
             lent_at_s: None,
             is_traced,
         };
         site.begin();
+        site.world.model.starts_slowly = site.night.start_s > 0;
         site.world.state.notifications.pending.clear();
         site
     }
@@ -161,7 +167,7 @@ impl DrawnSite {
         world.until_state(RolloutState::Succeeded);
     }
 
-    pub(super) fn play(mut self) -> Result<(), Violation> {
+    pub(super) fn play(mut self) -> Result<Coverage, Violation> {
         let course_at_s = match self.night.course {
             Course::Running => 0,
             Course::Paused { at_s, .. } | Course::Halted { at_s } | Course::Aborted { at_s } => {
@@ -178,14 +184,14 @@ impl DrawnSite {
 
         let mut oracle = Oracle::default();
         let mut last_trace = String::new();
-        while self.elapsed_s < end_s && !self.is_over() {
+        while self.elapsed_s < end_s && !self.is_over(&oracle) {
             self.step();
             if self.is_traced {
                 self.trace(&mut last_trace);
             }
             oracle.check(&self)?;
         }
-        Oracle::check_end(&self)
+        Oracle::check_end(&self).map(|()| oracle.coverage)
     }
 
     #[expect(clippy::print_stderr, reason = "for whoever has asked for one night")]
@@ -217,14 +223,16 @@ impl DrawnSite {
         is_undisturbed && self.night.faults.len() <= 1 && self.night.faults.iter().all(is_brief)
     }
 
-    /// Grayfin has finished, and watches nothing any more.
-    fn is_over(&self) -> bool {
+    /// Nothing is owed any more, and Grayfin has stopped watching, so that it wakes nobody later.
+    fn is_over(&self, oracle: &Oracle) -> bool {
         if self.night.activity == Activity::WaveSoak {
             return self.has_next_wave_begun();
         }
+        self.has_ended() && !oracle.is_on_duty(self) && self.world.probes.is_empty()
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
         self.world.rollout_state().is_some_and(RolloutState::is_final)
-            && self.world.state.failed_hosts(&cluster()).next().is_none()
-            && self.world.probes.is_empty()
     }
 
     pub(super) fn has_next_wave_begun(&self) -> bool {
@@ -273,6 +281,11 @@ impl DrawnSite {
                 world.apply(command);
             }
         }
+        let agents = self.world.agents.values().filter(|agent| {
+            let lock = agent.lock.as_ref().filter(|it| !it.is_turn());
+            lock.is_some_and(|it| it.phase == Phase::Ended(SequenceState::Up))
+        });
+        self.upgraded_hosts.extend(agents.map(|it| it.host.clone()));
         self.elapsed_s += 1;
         self.delay_starts(&start_ticks);
     }
@@ -386,11 +399,16 @@ impl DrawnSite {
         }
     }
 
-    /// The host whose nodes Grayfin or a tool is stopping or starting, in good time.
-    pub(super) fn host_at_work(&self) -> Option<&grayfin_types::HostId> {
-        let rollout = &self.world.state.rollouts[&self.world.id];
-        let run = rollout.current_host().filter(|it| it.is_disturbed())?;
-        let is_working = matches!(run.phase(), HostPhase::Working { .. });
-        (is_working && !rollout.is_overdue()).then_some(&run.host)
+    /// The host whose nodes its host agent or a tool is stopping or starting.
+    pub(super) fn host_at_work(&self) -> Option<&HostId> {
+        if self.night.activity == Activity::Turn {
+            let run = &self.world.state.rollouts[&self.world.id].hosts[0];
+            return run.is_lent().then_some(&run.host);
+        }
+        let agent = self.world.agents.values().find(|agent| {
+            let lock = agent.lock.as_ref().filter(|it| it.is_disturbed());
+            lock.is_some_and(|it| matches!(it.phase, Phase::Forward | Phase::Undoing))
+        });
+        agent.map(|it| &it.host)
     }
 }
